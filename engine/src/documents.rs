@@ -2,16 +2,20 @@
 //!
 //! The protocol sees only [`ChangeHeader`]s, which the [`gate`] validates. Content is behind the [`Document`] trait.
 //!
-//! - Every change descends from a genesis change, which is derived from the [`DocumentId`] and never stored or sent. So
-//!   a change cannot be replayed into another document.
+//! - Every change descends from the *genesis*, an empty change that is derived from the [`DocumentId`] and never stored
+//!   or sent. So a change cannot be replayed into another document.
 //! - A delete is an empty change. A document is deleted if all its heads are deletes, so a concurrent edit revives it.
 //!
 //! A peer's change passes two checks. The *gate* looks only at its metadata, before the change is stored. The *trial*
 //! then applies its operations, which costs more and can wait until the content is needed. A change that fails either
 //! is quarantined.
 //!
-//! A *chunk* is an encoded change. A [`Log`] is the graph of a document's changes, and a [`Cut`] stands for those that
-//! a snapshot replaces. A *job* is work that the driver may run on another thread.
+//! A [`Log`] is the graph of a document's changes, and a [`Cut`] stands for those that a snapshot replaces. A change is
+//! *late* if it builds on history that the cluster has trimmed. It cannot be applied, so a server makes its edit again
+//! as a new change, its *replay*.
+//!
+//! [`AutomergeDocument`] is the real document. The doc of its module, `automerge`, follows one edit and one replay
+//! through all its layers. [`ModelDocument`] is a cheap stand-in for simulations.
 //!
 //! The engine uses a [`Document`] in these ways:
 //!
@@ -23,8 +27,8 @@
 //! | read it | `value` and `conflicts` |
 //! | shorten its log | `compact` |
 //!
-//! The other methods are shortcuts or optional features. For example, if an edit `is_slow`, a job first computes its
-//! operations as a *plan*, which reaches `edit_signed` in the [`Signature`].
+//! The other methods are shortcuts or optional features. For example, if an edit `is_slow`, a job on another thread
+//! first computes its operations as a plan, which reaches `edit_signed` in the [`Signature`].
 
 mod automerge;
 mod editor;
@@ -218,7 +222,7 @@ impl Actor {
         Self([&node.0[..], &hasher.finalize().as_bytes()[..ACTOR_BYTES - node.0.len()]].concat().into())
     }
 
-    /// A leaf's actor: `tag[..8] | salt (8) | tag[8..16]`, where the *tag* is a hash of all three arguments. The leaf
+    /// A leaf's actor: `tag[..8] | salt (8) | tag[8..16]`, where `tag` is a hash of all three arguments. The leaf
     /// chooses another `salt` whenever it needs a new actor.
     ///
     /// Purges identify an actor by the tag's bytes, so a leaf cannot make one document's purge reach another.
@@ -459,7 +463,7 @@ pub struct ConflictValue {
     pub node: String,
 }
 
-/// An edit that the engine makes after two servers have applied the same request, because its client retried.
+/// An edit that the engine makes after two servers have applied the same request, by a retry or a replay.
 ///
 /// It removes what the two attempts have written twice, in the name of that request. Like any edit, it wins against a
 /// concurrent delete, so a further correction then repeats that delete.

@@ -37,18 +37,18 @@
 //! `[{"op": "add", "path": "/tags/-", "value": "c"}]` with an idempotency key.
 //!
 //! 1. The engine asks the [`document`] whether it `has_applied` that key. It has not, so the engine calls
-//!    `edit_signed`, and [`document::edits`] takes the steps 2 to 6.
-//! 2. [`read::view`] gives a view: the document as JSON in which each part remembers where it is stored. The view loads
+//!    `edit_signed`, and `document::edits` takes the steps 2 to 6.
+//! 2. `read::view` gives a view: the document as JSON in which each part remembers where it is stored. The view loads
 //!    only what is asked for, which here is the array `tags`.
-//! 3. [`write::edit`] applies the patch to the view, which now has a third element that is not stored anywhere.
-//! 4. [`write::writer`] compares the view with the trees, and writes one operation: insert `"c"` after the operation
+//! 3. `write::edit` applies the patch to the view, which now has a third element that is not stored anywhere.
+//! 4. `write::writer` compares the view with the trees, and writes one operation: insert `"c"` after the operation
 //!    that inserted `"b"`. The note gets the request's receipt, which is a hash of its key and one of its edit. It also
 //!    gets the new element's identity, a hash that here derives from the receipt.
-//! 5. [`format::encode`] encodes the operation and the note as a change. The engine will store that, and push it to its
+//! 5. `format::encode` encodes the operation and the note as a change. The engine will store that, and push it to its
 //!    peers.
 //! 6. [`state`] applies the change: it records what the author had seen, adds `"c"` to both [`trees`], and remembers
 //!    the receipt. Each peer takes this same step, through `trial`.
-//! 7. A read walks the merged tree with [`read::shown`], and returns `{"tags": ["a", "b", "c"]}`.
+//! 7. A read walks the merged tree with `read::shown`, and returns `{"tags": ["a", "b", "c"]}`.
 //!
 //! Suppose that the response is lost, and the client sends the patch to a server that lacks the change. That server
 //! takes the same steps, so the request has two attempts, and `"c"` has a duplicate. Both insertions have the same
@@ -62,19 +62,19 @@
 //! knows `"b"` any more. When the server returns, it takes the cluster's document, `["a"]`, and keeps its own history
 //! aside. `replication::recovery` then runs a [`replay`]:
 //!
-//! 1. [`replay::old_log`] applies the server's own history once more, and records what each late change has done: this
+//! 1. `replay::old_log` applies the server's own history once more, and records what each late change has done: this
 //!    one has inserted `"c"` after `"b"`.
-//! 2. [`replay::fate`] decides that the change needs a replay, because the cluster's document has neither the change
+//! 2. `replay::fate` decides that the change needs a replay, because the cluster's document has neither the change
 //!    nor an earlier replay of it.
-//! 3. [`replay::counterparts`] searches the cluster's document for what the change refers to. It finds the array and
+//! 3. `replay::counterparts` searches the cluster's document for what the change refers to. It finds the array and
 //!    `"a"`, but not `"b"`.
-//! 4. [`replay::translation`] therefore inserts `"c"` after `"a"`. It collects its operations in a [`write::Draft`],
+//! 4. `replay::translation` therefore inserts `"c"` after `"a"`. It collects its operations in a [`write::Draft`],
 //!    because a replay names stored values directly and needs no view.
-//! 5. [`replay::naming`] records in the note which late change this one stands for, so that no server replays it again.
+//! 5. `replay::naming` records in the note which late change this one stands for, so that no server replays it again.
 //! 6. The draft reaches `edit_signed` as a [`Plan`], and takes the steps 5 and 6 of the PATCH. Reads return
 //!    `["a", "c"]`.
 //!
-//! A client's edit that names an outdated version as its base takes the same path. [`replay::branch`] first makes the
+//! A client's edit that names an outdated version as its base takes the same path. `replay::branch` first makes the
 //! edit on a copy of that version, and then treats the resulting change as a late one.
 //!
 //! If two servers replay one late change at the same time, each replay is an attempt of the same request, as a retry

@@ -1,8 +1,7 @@
-//! The *gate*: validates a change by its metadata, against the [`Log`] of its document.
+//! The gate: validates a change by its metadata, against the [`Log`] of its document.
 //!
-//! A change that passes goes on to its *trial*, which applies its operations. Every log starts at the *genesis*, an
-//! implicit empty change. To save memory, a [`Cut`] can replace a log's first changes with the few that later ones
-//! name.
+//! A change that passes goes on to its trial, which applies its operations. Every log starts at the genesis. To save
+//! memory, a [`Cut`] can replace a log's first changes with the few that later ones name.
 //!
 //! [`judge`] looks only at a change and its ancestors, so all replicas agree. The rules match how Automerge 0.12
 //! authors changes:
@@ -18,8 +17,9 @@
 //! are quarantined, even if already applied. Honest nodes never equivocate. Trial results are ignored because a replica
 //! may not have run the trial. A loser gets the reason [`Quarantine::SequenceGap`].
 //!
-//! Callers name a change by its *index*, which counts from the start of the full log. Inside a [`Log`], a change has a
-//! *position*: 0 is the genesis, and `i + 1` is the `i`th entry in memory. A change is *live* unless it is quarantined.
+//! Callers name a change by its index, which counts from the start of the full log. Inside a [`Log`], a change has a
+//! position instead: 0 is the genesis, and `i + 1` is the `i`th entry in memory. A change is live unless it is
+//! quarantined.
 //!
 //! For example, a cut after 100 changes keeps entries for 2 of them, and drops 98. The next change has index 100 and
 //! position 3.

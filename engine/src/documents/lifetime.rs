@@ -1,6 +1,6 @@
 //! How long a change keeps its document alive. `docs/decisions/expiry.md` states the laws.
 //!
-//! A change records its lifetime in its *message*, the free text of an Automerge change, before the name of the user
+//! A change records its lifetime in its message, the free text of an Automerge change, before the name of the user
 //! who made the edit. Earlier releases store and forward such a change like any other.
 //!
 //! | Message | The change | `DeadlineEffect` |
@@ -22,7 +22,7 @@ use crate::time::Wall;
 const TTL_PREFIX: &str = "ttl=";
 const KEEP: &str = "ttl=keep";
 const FULL_PREFIX: &str = ",of=";
-/// Precedes the deadline's *origin*: the change that has set it.
+/// Precedes the change that has set the deadline.
 const ORIGIN_PREFIX: &str = ",keeps=";
 const ENDS_PREFIX: &str = ",ends=";
 

@@ -1,8 +1,7 @@
 //! What a document remembers of where its changes come from, even after they are trimmed.
 //!
-//! A change is *late* if it depends on history that has been trimmed. A *replay* makes its edit again, as a new change,
-//! and names the original in a [`ReplayRecord`], so that no edit counts twice. An edit is *listed* if it waits for an
-//! operator instead. A *key* is a request's idempotency key.
+//! A replay names the late change that it stands for in a [`ReplayRecord`], so that no edit counts twice. The record
+//! also has the idempotency keys of its requests, and says if an edit was listed for an operator instead.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +39,7 @@ pub struct Horizon {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct OperationId {
     pub(crate) actor: ActorBytes,
-    /// The operation's number. Zero stands for a *first* creation, which follows no delete and has no operation.
+    /// The operation's number. Zero stands for a first creation, which follows no delete and has no operation.
     pub(crate) counter: u32,
 }
 

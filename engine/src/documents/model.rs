@@ -1,7 +1,7 @@
 //! A cheap document type for protocol simulations. It authors changes by Automerge's rules.
 //!
 //! A change sets or removes whole top-level fields. It has the same metadata as a real change, so the protocols treat
-//! both alike. The *genesis* is the implicit first change, and a *trial* applies changes that may be invalid.
+//! both alike.
 
 use std::collections::{BTreeMap, BTreeSet};
 

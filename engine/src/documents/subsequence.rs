@@ -2,7 +2,7 @@
 //!
 //! Myers' algorithm searches a grid for a path from (0, 0) to the ends of both lists. A step in `x` removes an old
 //! element, a step in `y` inserts a new one, and a step in both is free if the two elements are equal. Round `d` finds
-//! the furthest point that `d` differences reach on each *diagonal*, the points with one value of `x - y`.
+//! the furthest point that `d` differences reach on each diagonal, the points with one value of `x - y`.
 //!
 //! For `[1, 2, 3]` and `[1, 3, 4]`, round 0 passes the 1 and stops at (1, 1). Round 1 removes the 2 and passes the 3,
 //! to (3, 2). Round 2 inserts the 4 and reaches the end. The free steps give the result: 1 and 3.
@@ -86,7 +86,7 @@ fn pair_exactly(old: &Sublist<'_>, new: &Sublist<'_>, pairs: &mut Vec<Pair>) -> 
     true
 }
 
-/// Pairs the *anchors*, the numbers that occur once on each side, and searches only the gaps between them.
+/// Pairs the numbers that occur once on each side, as patience diff does, and searches only the gaps between them.
 fn pair_around_anchors(old: &Sublist<'_>, new: &Sublist<'_>, pairs: &mut Vec<Pair>) {
     let unique_in_new = new.unique();
     let mut anchors: Vec<Pair> =

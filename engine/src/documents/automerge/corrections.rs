@@ -17,7 +17,7 @@
 //!   other takes its place.
 //!
 //! The merge cannot hide these too, because earlier releases would read other values from the same changes. So a server
-//! writes a *correction*: a silent change that leaves the document as if there had been one attempt.
+//! writes a *correction*: a change of its own that leaves the document as if there had been one attempt.
 //!
 //! The two cases need different searches. Two replays name the same late change, so their duplicates are known exactly.
 //! Two servers that diff one PUT against different arrays write different operations, so their duplicates must be found

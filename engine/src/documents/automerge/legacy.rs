@@ -1,12 +1,19 @@
-//! Reads *legacy* changes: those of earlier releases, up to 0.1.0 (commit 4847fd2).
+//! Reads concurrent legacy changes as release 0.1.0 (commit 4847fd2) did.
 //!
-//! They have no [note](super::note), in which later changes record what their author meant. The *merged tree* holds the
-//! values that reads normally show. A *cut* is the point up to which a snapshot replaces the changes.
+//! That release recorded no intent, and guessed it when it read concurrent changes: equal operations counted once, and
+//! edits followed elements that looked moved. A document that it has stored must read the same after an upgrade. So
+//! while all concurrent changes are legacy ones, reads return the [`LegacyValue`] that those guesses give, instead of
+//! the merged tree. The next edit writes that value down, and the merged tree applies again.
 //!
-//! - [`Translation`] applies such a change to the merged tree. Its operations mean what they mean in Automerge.
-//! - [`joined`](joined()) keeps what 4847fd2 stored reading the same. That release recorded no intent, and guessed it
-//!   when reading concurrent changes: equal operations counted once, and edits followed elements that looked moved. Its
-//!   guesses apply only while all the concurrent changes are legacy ones. The next edit writes the result down.
+//! | Module | Job |
+//! |---|---|
+//! | this one | decides whether the guesses apply, and loads the changes into the Automerge library |
+//! | [`read`] | reads the library's document as JSON |
+//! | [`align`] | pairs the elements of two arrays |
+//! | [`counters`] | keeps the counters of a moved object |
+//! | [`refill`] | writes a value into the library's document |
+//! | [`moved`] | guesses moves, and applies concurrent writes to the moved elements |
+//! | [`merge`](mod@merge) | makes equal concurrent operations count once, and runs the others |
 //!
 //! The submodules compute exactly what that release did. Correcting them would change what stored documents read.
 
@@ -48,7 +55,7 @@ pub(crate) fn value(source: &Source, state: &DocumentState) -> Option<LegacyValu
     }
 
     // Earlier releases show the values of a deleted document again if a server that never saw it creates the key. Those
-    // values must stay deleted, so the merged tree applies. A *life* lasts from a creation to its delete.
+    // values must stay deleted, so the merged tree applies.
     if all_lives(&state.history.head_stamps()).len() != state.roots.lives.len() {
         return None;
     }

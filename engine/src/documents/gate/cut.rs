@@ -9,15 +9,15 @@
 //!           '--------|-- b1      It drops a1. a4 descends from the cut, and b1 is concurrent with it.
 //! ```
 //!
-//! An *index* counts from the start of the full log, so a cut does not change it. A *position* counts the entries in
-//! memory from 1, and the kept changes come first. Position 0 is the *genesis*, the implicit first change.
+//! A cut does not change the [indexes](super) of changes. It does change their positions, among which the kept changes
+//! come first.
 //!
 //! In the example, `Log::dropped` is 1 and `Log::kept` is 2. So a2 and a3 have the positions 1 and 2, and a4 has
 //! position 3 and index 3. `position_of` converts an offset into `Log::entries`, by adding 1.
 //!
 //! `Log::cut` chooses a cut, and `Log::since` shortens a log in memory to it. After a restart, `Log::from_cut` begins a
-//! log at the stored cut. A cut also carries *landmarks*, a few hashes of replaced changes, with which repair can still
-//! find the history that a peer shares.
+//! log at the stored cut. A cut also carries [`Landmark`]s, a few hashes of replaced changes, with which repair can
+//! still find the history that a peer shares.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -160,7 +160,7 @@ impl Kept {
 impl Log {
     /// The latest possible new cut, or `None` if it would replace no more changes than the present one.
     ///
-    /// The last `lag` changes are *recent*. They must descend from the whole cut, and so must all changes concurrent
+    /// The last `lag` changes are recent. They must descend from the whole cut, and so must all changes concurrent
     /// with them, because reads compare them. In a chain of nine changes, a lag of 3 thus cuts after the sixth. If the
     /// ninth depends only on the fourth instead, the cut ends after the fourth.
     #[must_use]
@@ -466,7 +466,7 @@ impl Log {
 
 /// Thins out old landmarks, so that their number grows only logarithmically with the log.
 ///
-/// One stays in each *section* of the log. Sections have 8 changes at a distance of 16 to 31 from the end, 16 changes
+/// One stays in each section of the log. Sections have 8 changes at a distance of 16 to 31 from the end, 16 changes
 /// at 32 to 63, and so on.
 fn thinned(landmarks: Vec<Landmark>) -> Vec<Landmark> {
     let end = landmarks.last().map_or(0, |landmark| landmark.changes);

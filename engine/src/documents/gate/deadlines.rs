@@ -2,12 +2,10 @@
 //!
 //! A *decision* is a change whose author has set or removed the deadline. Other edits only repeat what they knew. For
 //! example, a document has an hour left. Server A sets its TTL to a minute, while server B edits a field and repeats
-//! the hour. Only A has decided, so its change *overrules* B's, although B's deadline is later.
-//!
-//! A *position* numbers the changes of a log in causal order. A *live* head is one that is not quarantined.
+//! the hour. Only A has decided, so its change overrules B's, although B's deadline is later.
 //!
 //! Each entry of the log has in `decision` the position of the latest decision among itself and its ancestors, or 0 if
-//! none is known. An *expiry* is two changes of one author: a marker with the effect `Expires`, and then a delete.
+//! none is known. An expiry is two changes of one author: a marker with the effect `Expires`, and then a delete.
 
 use super::{Log, LogEntry, position_of};
 use crate::documents::ChangeKind;

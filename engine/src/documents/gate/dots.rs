@@ -1,5 +1,5 @@
-//! Finds changes by their *dot*: the actor and sequence number. Unlike a hash, a dot can still be checked after a
-//! [`Cut`](super::Cut) has dropped its change from the log.
+//! Finds changes by their actor and sequence number, which is a dot as in dotted version vectors. Unlike a hash, a dot
+//! can still be checked after a [`Cut`](super::Cut) has dropped its change from the log.
 
 use super::Log;
 use crate::documents::Actor;

@@ -1,4 +1,4 @@
-//! Deletes a document again.
+//! Deletes a document again that only silent changes have revived. The state's `Revivals` finds such a delete.
 
 use crate::documents::automerge::format::requests;
 use crate::documents::automerge::state::HeldChange;

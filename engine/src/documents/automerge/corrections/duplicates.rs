@@ -1,12 +1,12 @@
 //! Finds the equal array values that clients meant to exist only once.
 //!
-//! An *attempt* is a change that carries out a request with an idempotency key. It is a *difference* if its server
-//! compared the client's array with its own, as for a PUT. Suppose that A holds `[a, b]`, B holds `[a]`, and both
-//! receive `[a, b, c]`. Both add `c`. B, the *copier*, also adds a copy of the `b` that A, the *holder*, already had.
+//! For a PUT, a server diffs the client's array against its own, and inserts the elements that it lacks. Suppose that A
+//! holds `[a, b]`, B holds `[a]`, and both receive `[a, b, c]` with one idempotency key. Both add `c`. B also adds a
+//! copy of the `b` that A already held.
 //!
-//! The search links two equal values if two attempts of a request have each added one, like the two `c`. It also links
-//! a copy with its original, like the two `b`. The retries of other requests can copy these again. All values that are
-//! connected by links form a *class*, and are *duplicates* of each other.
+//! Two equal values are thus duplicates if two attempts of a request have each added one, like the two `c`, or if one
+//! is such a copy of the other, like the two `b`. The retries of other requests can copy these again. The search
+//! therefore forms equivalence classes, each with all duplicates of one value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,7 +75,8 @@ impl<'a> DuplicateSearch<'a> {
         classes
     }
 
-    /// Links the `equal` values that two attempts have written twice. The attempt that has added more is the copier.
+    /// Links the `equal` values that two attempts have written twice. The attempt that has added more is the `copier`,
+    /// and the other the `holder`.
     ///
     /// For example, the holder had `x1` and has added `x2`, and the copier has added `x3` and `x4`. Then `x3` links to
     /// the added `x2`, and `x4` to the held `x1`.
@@ -89,16 +90,16 @@ impl<'a> DuplicateSearch<'a> {
         copies.into_iter().zip(originals.into_iter().chain(held)).collect()
     }
 
-    /// Whether the attempt has put this value into the array. A difference can do so by replacing an element.
+    /// Whether the attempt has put this value into the array. A diff can do so by replacing an element.
     pub(super) fn has_added(&self, attempt: &Attempt, id: Id) -> bool {
         // Only an insertion creates a list position.
         let is_insertion = || self.tree.find(id).and_then(|value| self.tree.position_of(value)).is_some();
-        attempt.wrote(id) && (attempt.is_difference || is_insertion())
+        attempt.wrote(id) && (attempt.is_diff || is_insertion())
     }
 
-    /// Whether the holder's server had this value, so that only the copier's difference had to add it.
+    /// Whether the holder's server had this value, so that only the copier's diff had to add it.
     fn was_copied(&self, id: Id, holder: &Attempt, copier: &Attempt) -> bool {
-        if !holder.is_difference || !copier.is_difference {
+        if !holder.is_diff || !copier.is_diff {
             return false;
         }
 

@@ -1,4 +1,8 @@
-//! Finds what concurrent replays have left behind, and drafts the correction that removes it.
+//! Removes what only a second replay of one late change keeps alive.
+//!
+//! The duplicates of two replays read as one value, but a write that has seen only one of them leaves the other, which
+//! is then stale. For example, B and C both hold the late change `x = 1`, and only C holds its successor `x = 2`. C's
+//! replays overwrite C's 1, and B's 1 remains as a conflict. A merge of the late changes themselves would have none.
 //!
 //! | Left behind | Example, after B and C have both replayed one late change |
 //! |---|---|
@@ -7,7 +11,7 @@
 //! | a stale life | It has created the document. B deletes that and creates another, which unites with C's. |
 //! | a skipped write | It has written `x`. B skips it, because a later creation discards it, and C's `x` stays. |
 //! | a needless conflict | It has edited `x`. B removes `x`, and C's edit makes that a conflict. |
-//! | a repeated copy | It has edited a value that the cluster had removed. Both write a copy as a conflict. |
+//! | a duplicate copy | It has edited a value that the cluster had removed. Both write a copy as a conflict. |
 //!
 //! If a stale value holds a write that its remover did not know, the correction keeps a copy as a conflict.
 

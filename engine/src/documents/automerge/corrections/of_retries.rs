@@ -1,17 +1,20 @@
-//! Finds the *unwanted* array elements: those that retries have duplicated or revived.
+//! Removes the array elements that a retried request has duplicated.
 //!
-//! A *value* is what one operation has written, and has that operation's id. An *element* is what a client sees at one
-//! index. It *shows* several values if the merge has united equal, concurrent writes.
+//! A PUT inserts the elements that its server lacks. Suppose that server A holds `[a, b]`, server B only `[a]`, and
+//! both receive `[a, b, c]` with one idempotency key. A inserts `c`, and B inserts `b` and `c`. Two things can go
+//! wrong:
 //!
-//! The clients meant the values of a [class](super::classes) to exist only once. In each class:
+//! - The servers merge to `[a, b, c, b, c]`. The same happens if a replay and a retry each append one element.
+//! - A client removes `c` on A, and B's `c` revives the element.
 //!
-//! - A value is revived if a client has removed another one and could not see it.
-//! - Of the rest, the one with the lowest `Precedence` stays, and the others are duplicated. That order is the same on
+//! The clients meant the values of a [class](mod@super::duplicates) to exist only once. So in each class:
+//!
+//! - A value is unwanted if a client has removed another one and could not see it.
+//! - Of the rest, the one with the lowest `Precedence` stays, and the others are unwanted. That order is the same on
 //!   every replica, so replicas that know different requests do not remove each other's choice.
 //!
-//! An element goes if all its values are revived or duplicated, and it has no conflict.
-//!
-//! Values compare by their *shape*, a hash of their contents. The change that removes the elements is a *correction*.
+//! An element can show several values that have united. The correction removes it if all of them are unwanted, and it
+//! has no conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -145,7 +148,7 @@ impl<'a> RetrySearch<'a> {
         self.pointer.truncate(parent);
     }
 
-    /// The revived and duplicated values of an array. Considers only values that equal one which the request has added.
+    /// The unwanted values of an array. Considers only values that equal one which the request has added.
     fn unwanted_in_array(&self, lists: &[Serial], array: &Array<'_>) -> BTreeSet<Id> {
         let tree = self.tree;
         let classes = DuplicateSearch::new(self.state);

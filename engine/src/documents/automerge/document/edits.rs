@@ -1,4 +1,16 @@
-//! Local edits.
+//! Makes a local change from a request or a plan, and applies it to the document.
+//!
+//! An ordinary edit takes three steps:
+//!
+//! 1. `write` finds its operations, in the first [`Style`] that fits into a change.
+//! 2. `encode` turns them and their note into a change that follows the document's heads.
+//! 3. The state applies that change, exactly as it applies a peer's.
+//!
+//! The methods call the last two steps together a commit. It happens in memory, and the engine stores the change
+//! afterwards.
+//!
+//! For a slow edit, a job takes the first step ahead, with `plan_for_any_author`. A replay or a correction comes with
+//! its operations already. A document's first change needs no state, because it is encoded straight from its JSON.
 
 use bytes::Bytes;
 

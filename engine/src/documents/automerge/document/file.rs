@@ -1,8 +1,8 @@
 //! Writes a document as a file that the Automerge library opens with the same value.
 //!
 //! A file is a series of encoded changes. The stored ones do not suffice, for two reasons. They descend from the
-//! *genesis*, an empty change that no server stores. And the library ignores [notes](super::note): it reads the *plain
-//! tree*, which differs from the document after some merges. If it does, the file ends with a *closing change*.
+//! genesis, which no server stores. And the library ignores notes: it reads the plain tree, which drifts after some
+//! merges. If it has, the file ends with a [`ClosingChange`] that makes up for that.
 //!
 //! ```text
 //!                             .-- A moves x to the end --.
@@ -13,8 +13,8 @@
 //! The closing change exists only in the file, so it needs no note and has no limit on its size. A file without history
 //! is just the closing change of an empty document.
 //!
-//! The [writer](mod@super::write) of ordinary edits cannot do this job. It serves earlier releases of knot, which unite
-//! concurrent objects, whereas the library shows only one of them.
+//! The [writer](crate::documents::automerge::write) of ordinary edits cannot do this job. It serves earlier releases of
+//! knot, which unite concurrent objects, whereas the library shows only one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Validates untrusted change chunks (<https://automerge.org/automerge-binary-format-spec/>).
 //!
-//! Automerge expands runs, and 100 bytes can claim a million operations, so columns are checked first. Features that
-//! knot never writes are rejected: unknown columns, marks, text objects, bytes, timestamps, author footers and overlong
-//! integers.
+//! Automerge expands run-length encoded columns, in which 100 bytes can claim a million operations, so columns are
+//! checked first. Features that knot never writes are rejected: unknown columns, marks, text objects, bytes,
+//! timestamps, author footers and overlong integers.
 //!
 //! ```text
 //! chunk:  magic 4 | checksum 4 | type u8 | length | body          the hash covers everything from the type on
@@ -10,9 +10,6 @@
 //! ```
 //!
 //! Each operation is a row across the columns. A private function here returns `None` for malformed bytes.
-//!
-//! A *chunk* is one encoded change. A *run* stores many rows of a column at once. An operation's *predecessors* are the
-//! operations whose values it replaces, removes or increments.
 //!
 //! Three functions return a change's metadata, its [`ChangeHeader`]. They differ in how far they trust the bytes:
 //!

@@ -3,9 +3,8 @@
 //! The library's encoder allocates several times for each operation. Tests check that the bytes equal those of
 //! Automerge 0.12.
 //!
-//! An encoded change is a *chunk*. It lists its actors once, in the *actor table*, and operations name them by index.
-//! [`Operations`] holds the encoded operations, and an [`Envelope`] the metadata around them. *Sealing* joins the two
-//! and checks the limits; it encrypts nothing.
+//! [`Operations`] holds the encoded operations, and an [`Envelope`] the metadata around them. A chunk lists its actors
+//! once, in a table, and its operations name them by their index in it.
 
 mod columns;
 mod creation;

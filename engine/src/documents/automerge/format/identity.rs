@@ -1,8 +1,5 @@
-//! The hashes that decide which concurrent writes are the same write. Stored changes depend on them, so they can
-//! never change.
-//!
-//! A *shape* is the hash of a value with all its contents. An *identity* names an array element: insertions with the
-//! same identity read as one element.
+//! Computes shapes and identities, the hashes that decide which concurrent writes are the same write. Stored changes
+//! depend on them, so they can never change.
 //!
 //! For example, two servers each receive a PUT that turns `[a]` into `[a, b]`. Both derive the identity of `b` from
 //! that of `a` and the shape of `b`, so they merge to `[a, b]` instead of `[a, b, b]`.

@@ -1,8 +1,9 @@
 //! Records which operations stand for a late change.
 //!
 //! A replay gives its values new ids, but later late changes still name the old ones. Another node may replay those,
-//! or the same node after a crash. So each replay stores a *link* in the document: from the name of its original to
-//! the range of its own ids. A change writes one value into a field or element, so the range identifies each value.
+//! or the same node after a crash. So each replay stores a [`Link`] in the document: from the actor and sequence number
+//! of the late change, its name, to the range of its own ids. A change writes one value into a field or element, so the
+//! range identifies each value.
 //!
 //! A creation has a second link, to the root of the life that it has begun or joined.
 //!
@@ -28,7 +29,7 @@ type NameHash = [u8; 4];
 /// sequence number 0.
 pub(crate) const CORRECTED_MOVES: (Author, u64) = ([0; size_of::<Author>()], 0);
 
-/// Ends the actor of every [branch change](super::replay::branch).
+/// Ends the actor of every [branch change](crate::documents::automerge::replay::branch).
 const BRANCH_SUFFIX: &[u8; 8] = b"\0branch\0";
 
 #[derive(Clone, Debug)]

@@ -1,25 +1,17 @@
 //! The note in which a change records what its author meant.
 //!
-//! Automerge has no move, no tag and no way to say "this is a new document". Earlier releases would quarantine an
-//! operation that they do not know, and must keep reading the right value. So a change holds ordinary operations, which
-//! give a plain Automerge reader the new value, and a note that says what each of them means where that differs. A
-//! move, for example, is a delete and a copy for Automerge. Its note says that the copy is only a copy, and that its
-//! position is the element's new position.
+//! Automerge has no move, and no way to say "this is a new document". Earlier releases would quarantine an operation
+//! that they do not know, and must keep reading the right value. So a change holds ordinary operations, which give an
+//! Automerge reader the new value, and a note that says what each of them means where that differs.
 //!
-//! A document thus has two trees of values. The *plain* tree ignores notes, as Automerge does. The *merged* tree
-//! follows them, and serves reads. A *role* says what one operation does in the merged tree. Moving `x` to the end of
-//! `[x, y]` writes this:
+//! For example, moving `x` to the end of `[x, y]` writes this:
 //!
-//! | Operation in the plain tree | The note | Effect in the merged tree |
+//! | Operation, as the plain tree applies it | The note | Effect in the merged tree |
 //! |---|---|---|
 //! | insert `x` after `y` | the roles `Copy` and `Move` | The original `x` gets a new position. |
 //! | delete the first `x` | `ignores_preds` | None. |
 //!
-//! Each list element has a hash as its *identity*. If two servers insert the same identity, the merged tree shows one
-//! element, which then has several insertions.
-//!
-//! The note is a string that the last but one operation sets and the last one deletes. Both use the *scratch field*,
-//! the top-level field with the empty name.
+//! The note is a string that the last but one operation sets in the scratch field, and that the last one deletes.
 
 use data_encoding::BASE64_NOPAD;
 use serde::de::DeserializeOwned;
@@ -44,7 +36,7 @@ const COMPRESSION_MAX: usize = 255;
 pub(crate) struct Note {
     /// The document was deleted, and the change creates it again.
     pub(crate) recreates: bool,
-    /// An operation's *predecessors* are the values that it overwrites in the plain tree. If this is set, they stay in
+    /// An operation overwrites its predecessors in the plain tree. If this is set, they stay in
     /// the merged tree, unless they are in `overwrites`.
     pub(crate) ignores_preds: bool,
     /// The merged values that the change overwrites, besides the predecessors of its operations.

@@ -1,8 +1,9 @@
-//! Operations, and their conversion from Automerge changes.
+//! Operations, and their conversion from the changes of the Automerge library.
 //!
-//! A change is a list of *operations*. Each sets, deletes or increments one field or element of a *container*, which is
-//! a map or a list. Containers and list *positions* are named by the id of the operation that created them, so
-//! concurrent edits do not shift them.
+//! Each operation sets, deletes or increments one field or element of a container, which is a map or a list. It names
+//! the container, and a place in a list, by the id of the operation that created it, so concurrent edits do not shift
+//! them. It also names its predecessors (`preds`), which is Automerge's word for the operations whose values it
+//! replaces, removes or increments.
 
 use std::sync::Arc;
 

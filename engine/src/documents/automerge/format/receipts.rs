@@ -1,15 +1,14 @@
-//! Remembers idempotency keys, so that a retried request counts once.
+//! Identifies requests by their receipts, and remembers them, so that a retried request counts once.
 //!
-//! An *attempt* is a change that carries out a request. It contains the request's [`Receipt`]. A server that holds the
-//! first attempt finds that receipt, and writes nothing for the retry. A server that lacks it writes a second attempt,
-//! and the merge must count the two as one:
+//! A server that holds the first attempt of a request finds its [`Receipt`], and writes nothing for the retry. A server
+//! that lacks it writes a second attempt, and the merge must count the two as one:
 //!
 //! - A JSON Patch derives the identity of a new array element from the receipt, so both insert the same element.
-//! - Of two concurrent increments, the one with the greater id is a *duplicate*. It adds nothing if both went to one
+//! - Of two concurrent increments, the one with the greater id is the duplicate. It adds nothing if both went to one
 //!   counter. For example, A and B each add 5 to 10 under one key, and the merged value is 15.
 //!
-//! Replays of late edits use receipts too. If a late change had no key, the replay gives it one. Such an attempt is
-//! *unkeyed*.
+//! Replays use receipts too. If a late change had no idempotency key, its replay derives one from the change's actor
+//! and sequence number.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +104,7 @@ impl Receipt {
 }
 
 impl KeyUse {
-    fn is_unkeyed(&self) -> bool {
+    fn has_derived_key(&self) -> bool {
         self.edit == DERIVED_KEY
     }
 }
@@ -190,19 +189,20 @@ impl Receipts {
         duplicates
     }
 
-    /// Forgets all but the latest [`IDEMPOTENCY_KEYS_KEPT`] attempts of clients, and as many unkeyed ones.
+    /// Forgets all but the latest [`IDEMPOTENCY_KEYS_KEPT`] attempts of clients, and as many with a key that a replay
+    /// has derived.
     ///
     /// An increment stays until it `is_settled`: all later changes have seen it. Until then a duplicate can arrive,
     /// which would count twice on a server that had forgotten the increment.
     pub(crate) fn prune(&mut self, is_settled: &impl Fn(Id) -> bool) {
         // A long replay must not push out the keys of clients.
-        let last_of_clients = self.last_forgotten(|attempt| !attempt.is_unkeyed() && !attempt.is_renewal);
-        let last_of_replays = self.last_forgotten(KeyUse::is_unkeyed);
+        let last_of_clients = self.last_forgotten(|attempt| !attempt.has_derived_key() && !attempt.is_renewal);
+        let last_of_replays = self.last_forgotten(KeyUse::has_derived_key);
 
         self.attempts.retain(|_, attempts| {
             attempts.retain_mut(|attempt| {
                 attempt.increment.take_if(|increment| is_settled(increment.id));
-                let last_forgotten = if attempt.is_unkeyed() { last_of_replays } else { last_of_clients };
+                let last_forgotten = if attempt.has_derived_key() { last_of_replays } else { last_of_clients };
                 (attempt.number > last_forgotten && !attempt.is_renewal) || attempt.increment.is_some()
             });
             !attempts.is_empty()

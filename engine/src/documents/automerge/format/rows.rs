@@ -6,8 +6,7 @@
 //!
 //! A reader here returns `None` for bytes that it does not accept. A column can hold nulls, which read as `Some(None)`.
 //!
-//! A change stores its operations as a table, column by column, and each *row* is one operation. Its *predecessors*
-//! are the operations whose values it replaces, removes or increments.
+//! A change stores its operations as a table, column by column, and each row is one operation.
 
 use std::sync::Arc;
 
@@ -51,7 +50,7 @@ pub(crate) struct Reference {
     pub(crate) counter: u32,
 }
 
-/// An [`OpKey`](super::op::OpKey) that borrows from the change.
+/// An [`OpKey`] that borrows from the change.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum RowKey<'a> {
     Field(&'a str),
@@ -59,7 +58,7 @@ pub(crate) enum RowKey<'a> {
     After(Option<Reference>),
 }
 
-/// An [`OpAction`](super::op::OpAction) that borrows from the change.
+/// An [`OpAction`] that borrows from the change.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum RowAction<'a> {
     Set(Literal<'a>),

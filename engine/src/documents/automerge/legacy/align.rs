@@ -1,10 +1,9 @@
 //! Decides which old element each element of a new array is. It pairs equal elements first, and then the others by
 //! identifying field, position or similarity.
 //!
-//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
-//! values.
+//! This must stay exactly what [release 0.1.0](super) did, or stored documents would change their values.
 //!
-//! A *pair* is an old index with its new index. Each pass searches only the *gaps* between the pairs of the pass
+//! Each pass pairs old indexes with new ones, and searches only the gaps between the pairs of the pass
 //! before. From `["a", {id: 1, n: 1}, "b"]` to `["a", "x", {id: 1, n: 2}, "c"]`, equality gives (0, 0), the `id` gives
 //! (1, 2), and position gives (2, 3). `"x"` has no pair, so it was inserted.
 

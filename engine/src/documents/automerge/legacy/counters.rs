@@ -4,8 +4,7 @@
 //! notes the JSON text of each object that has counters. If `{"hits":3}` had the counter `hits`, then any object that
 //! it inserts with exactly that text gets a counter there too.
 //!
-//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
-//! values.
+//! This must stay exactly what [release 0.1.0](super) did, or stored documents would change their values.
 
 use std::collections::{BTreeMap, BTreeSet};
 

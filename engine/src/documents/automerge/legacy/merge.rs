@@ -4,17 +4,16 @@
 //! represented by its lowest id. Reads use a temporary document with references rewritten; stored changes are
 //! untouched.
 //!
-//! The operations of a class are *copies* of each other. An `index` selects a change of the [`Region`], and a `number`
-//! an operation of a change.
+//! The operations of a class are duplicates, which this module calls copies. An `index` selects a change of the
+//! [`Region`], and a `number` an operation of a change.
 //!
-//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
-//! values.
+//! This must stay exactly what [release 0.1.0](super) did, or stored documents would change their values.
 //!
-//! For example, A and B each append `"x"` to `[]`, and Automerge reads `["x", "x"]`. Then [`merge`]:
+//! For example, A and B each append `"x"` to `[]`, and Automerge reads `["x", "x"]`. Then [`merge()`]:
 //!
 //! 1. orders the changes after the common base, and finds both insertions in one class;
 //! 2. applies those changes to the base again without the insertion with the higher id, which gives `["x"]`;
-//! 3. *carries* concurrent writes from the old place of each moved element to its new place.
+//! 3. carries concurrent writes from the old place of each moved element to its new place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -27,7 +26,7 @@ use super::moved::{self, Move, MoveSearch, id_of};
 use super::read;
 use crate::documents::Conflict;
 
-/// What 4847fd2 reads.
+/// What release 0.1.0 reads after concurrent legacy changes.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct LegacyValue {
     pub(crate) value: Map<String, Value>,

@@ -2,10 +2,9 @@
 //!
 //! Automerge expresses a move as a delete and an insert, which would lose writes to the deleted element.
 //! [`MoveSearch`] guesses which deletes and inserts were moves. [`carry`] then merges what was written to the deleted
-//! element (*theirs*) into the inserted one (*ours*).
+//! element ("theirs", as in Git) into the inserted one ("ours").
 //!
-//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
-//! values.
+//! This must stay exactly what [release 0.1.0](super) did, or stored documents would change their values.
 //!
 //! For example, A moves the element `{"n": 1}` while B sets its `n` to 2. Automerge shows only A's inserted copy.
 //! A three-way merge of `before` (1), theirs (2) and ours (1) gives that copy the 2.

@@ -3,8 +3,7 @@
 //! Of concurrent values, the greatest operation id wins. If the winner is a map, all concurrent maps read as their
 //! union, recursively.
 //!
-//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
-//! values.
+//! This must stay exactly what [release 0.1.0](super) did, or stored documents would change their values.
 
 use std::collections::BTreeSet;
 

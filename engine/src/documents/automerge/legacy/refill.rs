@@ -3,15 +3,14 @@
 //! That document exists only for one read. Concurrent maps in one field read as their union, so a field is written to
 //! the map with the greatest id and removed from the rest.
 //!
-//! The writer walks the `present` JSON and the wanted JSON together, and writes only where they differ. A *container*
-//! is a map or a list, and a `prop` is a key or an index in it. Its *candidates* are the concurrent values there, with
-//! the winner last.
+//! The writer walks the `present` JSON and the wanted JSON together, and writes only where they differ. A `prop` is the
+//! library's word for a key of a map or an index of a list. It can have several concurrent [`Candidate`]s, with the
+//! winner last.
 //!
 //! In JSON, a counter is a plain number. A field of a new object therefore becomes a counter if an equal object in the
 //! document has a counter there.
 //!
-//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
-//! values.
+//! This must stay exactly what [release 0.1.0](super) did, or stored documents would change their values.
 
 use automerge::hydrate::{Map as StoredMap, MapValue, Value as Stored};
 use automerge::transaction::{Transactable, Transaction};

@@ -1,13 +1,13 @@
-//! Decides which concurrent values of a field or element read as one, and which of them win.
+//! Decides which concurrent values of a field or element unite, and which of them win.
 //!
-//! The live values form groups that [*unite*](Kinship): each reads as one value. The group with the greatest id wins,
-//! and the others are *rivals*, which reads list as conflicts.
+//! The live values form groups, by their [`Kinship`], and each group reads as one value. The group with the greatest id
+//! wins, and the others are its rivals.
 //!
 //! For example, three servers concurrently set a field to `7`, `{"a": 1}` and `{"b": 2}`, with ascending ids. The
 //! objects unite and win as `{"a": 1, "b": 2}`, and `7` is a rival.
 //!
-//! A *counter* is a number that was incremented, and its *start* is the integer that was set before. An increment of a
-//! missing field creates a counter without a start. A *legacy* value was written by an earlier release.
+//! A counter is a number that was incremented. It starts at the integer that was set before, and has no start if its
+//! first increment found the field missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,17 +1,18 @@
 //! A document as JSON that remembers where each part is stored, and holds only the parts that were asked for.
 //!
-//! [`edit`](super::edit) changes a view, and [`write`](super::write) turns the changed view into operations. A new view
-//! is *closed*: it only refers to the tree. Asking for a field or element *opens* that one. An edit of
+//! A new view is closed: it only refers to the tree. Asking for a field or element opens that one. An edit of
 //! `/items/7/price` thus opens three values, however large the document is, and whatever conflicts it has elsewhere.
 //!
 //! Each open value is an [`Item`] with the serials of the operations that wrote it. It can have several: if A and B
-//! both create an object in one field, the two read as their union. Its *rivals* are what reads list as conflicts:
+//! both create an object in one field, the two unite. An item also has its rivals, of which there are three kinds:
 //!
 //! - Concurrent values that have lost. If A sets a field to 1 and B to 2, one is the item and the other its rival.
-//! - *Stranded* values. If A deletes an object while B sets a field in it, the object stays deleted, and is a rival.
-//! - Writes to a deleted document that its new creation had not seen. Each creation is a *life* of the document.
+//! - Values with a stranded write. If A deletes an object while B sets a field in it, the object stays deleted, and is
+//!   a rival.
+//! - Writes to a deleted life that the creation of the next one had not seen.
 //!
-//! "The edit" below is the client's edit that is being applied to the view. For a mere read, there is none.
+//! The [`write`](crate::documents::automerge::write) layer applies a client's edit to a view, and then turns the
+//! changed view into operations. "The edit" below is that edit. For a mere read, there is none.
 
 mod array;
 mod conflicts;

@@ -1,8 +1,8 @@
-//! Finds the elements that a retry has inserted under other identities.
+//! Finds the duplicates that a retry has inserted under other identities.
 //!
 //! A PUT derives the identity of a new element from its left neighbour. So if a client sends one PUT to two servers
-//! with different arrays, equal elements can get different identities. The replay then *adopts* the cluster's element
-//! as an *alias* of the late one, instead of inserting a second.
+//! with different arrays, equal elements can get different identities. The replay then adopts the cluster's element as
+//! the counterpart of the late one, instead of inserting a second.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

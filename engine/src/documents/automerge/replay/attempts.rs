@@ -1,10 +1,8 @@
 //! Decides which effects of a late change the document already has from other attempts of a request.
 //!
-//! A client that gets no response sends its request to another server. Each change that carries it out is an *attempt*.
-//!
 //! | The other attempt | What shows that it has inserted an element |
 //! |---|---|
-//! | is in the old log too | An [duplicate](super::OldLog::duplicates) of the element has reached the document. |
+//! | is in the old log too | A [duplicate](super::OldLog::duplicates) of the element has reached the document. |
 //! | is only in the present document | The document has the request's receipt. |
 //! | belongs to a [later PUT](super::retried_puts) | The array has an equal element that the old log does not know. |
 //!
@@ -37,7 +35,7 @@ impl<'a> OtherAttempts<'a> {
 
     /// Both attempts of a JSON Patch insert the same elements, whatever their servers held.
     pub(super) const fn is_retried_patch(&self) -> bool {
-        self.is_retried && !self.change.inserts_difference
+        self.is_retried && !self.change.inserts_by_diff
     }
 
     /// Whether the request has added to this counter, or has begun one in this object. An attempt that the old log

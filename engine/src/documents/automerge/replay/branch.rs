@@ -1,7 +1,7 @@
 //! Writes an edit of an earlier version, as the replay of a change that its client could have made.
 //!
 //! A client that has edited version V holds, in effect, a *branch* of the history. The server makes the client's change
-//! on a copy of V, and replays that *branch change* on the present document:
+//! on a copy of V, and replays that branch change on the present document:
 //!
 //! ```text
 //! the log:     V --- x --- replay of a --- y --- replay of b
@@ -10,11 +10,11 @@
 //! ```
 //!
 //! A branch change never enters the log, because stability rounds rely on members not building on old versions. But
-//! the client's next edit, `b`, builds on `a` and not on `x`. So the replay of `a` *carries* `a` as text, and every
+//! the client's next edit, `b`, builds on `a` and not on `x`. So the replay of `a` carries `a` as text, and every
 //! server that holds the replay can rebuild the branch.
 //!
 //! The actor of a branch change derives from its request. Two attempts of one request thus replay the same change, and
-//! [`doubles`](crate::documents::automerge::doubles) makes them count once.
+//! a [correction](crate::documents::automerge::corrections) makes them count once.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Finds the values and positions of the old log in the present document.
 //!
-//! The search follows the path from the top: a field by its name, and an element by its *identity*, a hash that a
-//! replay preserves. In that place, the *counterpart* of an old value is
+//! The search follows the path from the top: a field by its name, and an element by its identity, which a replay
+//! preserves. In that place, the counterpart of an old value is
 //!
 //! 1. the value with its id, or else
 //! 2. the value that a replay of its change has written, as a [link](links) shows, or else
@@ -102,7 +102,7 @@ impl Traces {
         }
 
         let is_retried = present.receipts.attempts_of(&change.receipt) > links.len();
-        let may_have_other_identities = links.is_empty() || (is_retried && change.inserts_difference);
+        let may_have_other_identities = links.is_empty() || (is_retried && change.inserts_by_diff);
         let trace = Trace {
             has_unlinked_values: links.is_empty() || is_retried,
             may_have_other_identities,
@@ -116,7 +116,7 @@ impl Traces {
     pub(super) fn note_retried(&mut self, change: &LateChange) {
         let trace = self.changes.entry(change.index).or_default();
         trace.has_unlinked_values = true;
-        trace.may_have_other_identities = change.inserts_difference;
+        trace.may_have_other_identities = change.inserts_by_diff;
     }
 
     pub(super) fn note_replayed(&mut self, change: &LateChange, present: &DocumentState, copied: BTreeSet<Serial>) {

@@ -1,7 +1,7 @@
 //! Decides what becomes of one late change.
 //!
-//! Each creation of a document begins a *life*, which a delete ends. Most decisions depend on what has happened to the
-//! life that the change has edited, in the old log and in the present document.
+//! Most decisions depend on what has happened to the life that the change has edited, in the old log and in the present
+//! document.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,6 @@
-//! The log of a returning node: its state with every overwritten value, and what each late change has done to it.
+//! The log of a returning server: its state with every overwritten value, and what each late change has done to it.
 //!
-//! The effects are read from the merged tree, so they mean the same for the changes of all releases. A *life* is one
-//! creation of the document, and its *root* is its top-level map.
+//! The effects are read from the merged tree, so they mean the same for the changes of all releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -63,7 +62,7 @@ pub(super) struct LateChange {
     /// The attempts of its request that are concurrent with it. Empty for an increment.
     pub(super) concurrent_attempts: Vec<Arc<Stamp>>,
     /// It has inserted the elements that a PUT or merge patch had, and its server lacked.
-    pub(super) inserts_difference: bool,
+    pub(super) inserts_by_diff: bool,
     /// It adds to a counter, or begins one.
     pub(super) counts: bool,
     /// It holds no write of a client, as a correction does.
@@ -163,7 +162,7 @@ impl OldLog {
     }
 
     /// The other values that attempts of one request have written for the same array element; see
-    /// [`corrections::duplicates`].
+    /// [`corrections::duplicates()`].
     pub(super) fn duplicates(&self, value: Serial) -> &[Serial] {
         self.duplicates.get(&value).map_or(&[], Vec::as_slice)
     }
@@ -327,7 +326,7 @@ impl LateChange {
             record,
             has_other_attempt: false,
             concurrent_attempts: Vec::new(),
-            inserts_difference: note.roles.iter().any(|(_, role)| matches!(role, OpRole::Follows(_))),
+            inserts_by_diff: note.roles.iter().any(|(_, role)| matches!(role, OpRole::Follows(_))),
             counts,
             is_silent,
             is_legacy: held.rules == Rules::Legacy,

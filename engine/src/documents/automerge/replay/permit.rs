@@ -1,4 +1,4 @@
-//! What a replaying node may write.
+//! Says what a replaying server or leaf may write.
 
 use std::collections::BTreeSet;
 

@@ -3,9 +3,10 @@
 //! If a change has a receipt, all releases take an equal element with the same identity for another attempt of that
 //! request, and remove the two together. That suits an element that only one request can insert.
 //!
-//! Other identities are *common*. For example, A and B both PUT `[x]` over `[]`, and A then removes `x`. B's `x` must
-//! stay. So **no replay states a common identity beside a receipt**. It names its request as the first key of its
-//! record instead, and leaves a second replay to [`doubles`](crate::documents::automerge::doubles).
+//! Other identities can be common to several requests. For example, A and B both PUT `[x]` over `[]`, and A then
+//! removes `x`. B's `x` must stay. So **no replay states a common identity beside a receipt**. It names its request as
+//! the first key of its record instead, and leaves a second replay to a
+//! [correction](crate::documents::automerge::corrections).
 //!
 //! All nodes must choose alike, or the merge would depend on which replay arrives first. The choice therefore rests on
 //! the late change alone.

@@ -21,7 +21,7 @@ impl RetriedPuts {
     pub(super) fn new(old: &OldLog, present: &DocumentState) -> Self {
         let tree = old.tree();
         let mut puts = Self::default();
-        for change in old.changes().iter().filter(|change| change.inserts_difference && change.is_retried_in(present)) {
+        for change in old.changes().iter().filter(|change| change.inserts_by_diff && change.is_retried_in(present)) {
             let positions = change.added.iter().filter(|added| tree.is_position(**added));
             for list in positions.map(|position| tree.container(*position)).collect::<BTreeSet<_>>() {
                 puts.by_array.entry(path(tree, list)).or_default().insert(change.index);

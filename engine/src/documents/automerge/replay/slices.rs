@@ -1,4 +1,5 @@
-//! Replays an old log, a limited number of changes at a time.
+//! Replays the old log of a returning server, in slices of a limited number of changes, so that a long log does not
+//! block the engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use crate::time::Wall;
 
 /// The JSON pointer to the whole document.
 pub(crate) const WHOLE: &str = "";
-/// How many small changes one event of the engine replays. Such a part of a replay is a *slice*.
+/// How many small changes one slice replays, in one event of the engine.
 const SLICE_CHANGES: usize = 256;
 /// This many operations cost as much as one small change.
 const OPS_PER_CHANGE: usize = 16;

@@ -4,8 +4,9 @@
 //! A `Serial` names a value or position of the old log, unless it comes from `found`, the search for
 //! [counterparts](super::counterparts). An `Id` always belongs to the present document.
 //!
-//! A write is *stranded* if it went into a value that was removed concurrently. Reads list that value as a conflict. A
-//! replay is concurrent with nothing, so it writes a copy of the value as a *loser*, which reads list in the same way.
+//! In a merge, a write into a removed value would be stranded, and reads would list that value as a conflict. A replay
+//! is concurrent with nothing, so it writes a copy of the value [as a loser](Draft::put_loser), which reads list in the
+//! same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,11 @@
-//! Finds the array elements that a replayed removal must remove although its client has not seen them.
+//! Finds the duplicates that a replayed removal must remove although its client has not seen them.
 //!
 //! Suppose that A and B each insert `x` for one retried request. A client has read only A's `x`, and removes it. If
-//! that removal is concurrent with B's `x`, a [correction](repeats) removes this *repetition* too. But the replay of a
+//! that removal is concurrent with B's `x`, a [correction](corrections) removes the duplicate too. But the replay of a
 //! late change or of a [branch](super::branch) has seen both values, so a correction would take the remaining one for
-//! the client's choice. The replay therefore removes the repetition itself.
+//! the client's choice. The replay therefore removes the duplicate itself.
 //!
-//! | Both attempts are | What finds the repetition |
+//! | Both attempts are | What finds the duplicate |
 //! |---|---|
 //! | in the log after the snapshot of the present document | [`KnownDuplicates::add_those_of`] |
 //! | in the log that a branch was read from | [`KnownDuplicates::search_log`] |
@@ -26,7 +26,7 @@ use crate::documents::automerge::read::Shown;
 use crate::documents::automerge::state::{Built, DocumentState};
 use crate::documents::automerge::trees::{Datum, Flag, Serial, Serials, TreeRef};
 
-/// The [duplicates](corrections::duplicates) of each value that has any.
+/// The [duplicates](corrections::duplicates()) of each value that has any.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KnownDuplicates(BTreeMap<Id, BTreeSet<Id>>);
 

@@ -1,25 +1,13 @@
-//! Makes two concurrent attempts of one request insert each array element once.
-//!
-//! A PUT inserts the elements that its server lacks. Suppose that server A holds `[a, b]`, server B only `[a]`, and
-//! both receive `[a, b, c]` with one idempotency key. A inserts `c`, and B inserts `b` and `c`. Two things can go
-//! wrong:
-//!
-//! - The elements are *duplicated*: the servers merge to `[a, b, c, b, c]`. The same happens if a replay and a retry
-//!   each append one element.
-//! - An element is *revived*: a client removes `c` on A, and B's `c` stays.
-//!
-//! The merge cannot drop such elements, because earlier releases would read other values from the same changes. So a
-//! server removes them with a change of its own, a *correction*, before it serves the document again.
-//!
-//! An *attempt* is a change that carries out a request with an idempotency key, which its [`Note`] records. A client's
-//! retry creates a second attempt. So does a *replay*, in which a server repeats an edit of trimmed history.
-//!
-//! This module finds the pairs of attempts, [`classes`] the values that belong together, and [`search`] the surplus:
+//! Records the concurrent attempts of each request, so that a [correction](crate::documents::automerge::corrections)
+//! can search them for duplicated array elements.
 //!
 //! 1. `handle_change` records each attempt, and pairs it with the concurrent attempts of the same request.
 //! 2. `pop_unchecked` hands each new pair out for one search, which may yield a correction. Most yield none, so a job
-//!    that has applied many changes calls `rule_out_harmless` first.
+//!    that has applied many changes first takes those off the queue.
 //! 3. `handle_removal` queues a pair again if a later removal may have changed the result of that search.
+//!
+//! Two replays of one late change are not paired here, because their elements have the same identities.
+//! [`replays`](super::replays) records those.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +49,7 @@ pub(crate) struct AttemptPair {
     pub(crate) attempts: [Arc<Attempt>; 2],
 }
 
-/// An attempt: a change that carries out a request with an idempotency key.
+/// A change that carries out a request with an idempotency key.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     /// Its author and sequence number, and the changes that it has seen.
@@ -78,7 +66,7 @@ pub(crate) struct Attempt {
     original: Option<(Author, u64)>,
     /// Whether the server derived the insertions by comparing the client's array with its own, as for a PUT. They may
     /// then be copies of elements that it had not received yet.
-    pub(crate) is_difference: bool,
+    pub(crate) is_diff: bool,
 }
 
 /// Orders duplicated values so that an original comes before its copies. The lowest stays. Fields compare in this
@@ -161,7 +149,7 @@ impl ConcurrentAttempts {
     /// Whether a search is due that needs the elements which one of the first `applied` changes has seen.
     pub(super) fn needs_elements_of_first(&self, applied: u32) -> bool {
         let mut attempts = self.unchecked.iter().flat_map(|index| &self.pairs[*index]);
-        attempts.any(|attempt| attempt.is_difference && attempt.stamp.clock.is_among_first(applied))
+        attempts.any(|attempt| attempt.is_diff && attempt.stamp.clock.is_among_first(applied))
     }
 
     /// The queued pairs, each with the index by which [`Self::set_unchecked`] names it.
@@ -202,8 +190,8 @@ impl ConcurrentAttempts {
     pub(crate) fn precedence(&self, value: Id) -> Option<Precedence> {
         let DatedAttempt { attempt, earliest } = self.attempt_of(value)?;
 
-        // All releases must rank alike, and earlier ones take no replay for a difference.
-        let ranks_as_copy = attempt.is_difference && attempt.original.is_none();
+        // All releases must rank alike, and earlier ones never take a replay for a diff.
+        let ranks_as_copy = attempt.is_diff && attempt.original.is_none();
         Some(Precedence {
             copied_at: ranks_as_copy.then_some(*earliest),
             insertions: attempt.insertions,
@@ -241,10 +229,10 @@ impl Attempt {
         // The replay of an earlier release does not show what kind of request it stands for.
         let is_of_client =
             note.replays.is_none() || original.is_some_and(|original| original.request.hashes().1 != DERIVED_KEY);
-        let is_difference = is_of_client && !note.pairs_elements();
+        let is_diff = is_of_client && !note.pairs_elements();
 
         let original = original.map(|original| original.name);
-        Self { stamp: Arc::clone(stamp), first, request, wall, insertions: insertions.count(), original, is_difference }
+        Self { stamp: Arc::clone(stamp), first, request, wall, insertions: insertions.count(), original, is_diff }
     }
 
     /// The elements of two replays of one change unite, so only other attempts can insert one twice.

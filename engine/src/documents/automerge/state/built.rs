@@ -1,7 +1,6 @@
-//! Holds a document's changes and the state that is built from them, and judges new changes.
+//! Keeps a document's [`Source`] with the state that is built from it, and refuses invalid changes.
 //!
-//! The *source* is the snapshot and the changes after it. Many documents are written only once, so the state is built
-//! at its first use. Until then the document is *unbuilt*.
+//! Many documents are written only once, so the state is built at its first use.
 //!
 //! Nearly all changes are valid, so a batch is first applied as a whole. If that fails, the state is rebuilt without
 //! the batch, and takes its changes one by one.

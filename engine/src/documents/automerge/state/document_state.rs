@@ -1,15 +1,12 @@
-//! The *state* of a document, which results from applying its changes.
+//! The state of a document, which results from applying its changes.
 //!
 //! [`DocumentState::apply`] takes five steps:
 //!
-//! 1. It computes the change's *stamp*, which says what the author had seen, and adds it to the history.
-//! 2. It applies the operations to both [trees](super::trees).
-//! 3. It notes where the plain tree may have *drifted*, so that the next writer makes it read like the merged one.
-//! 4. It tracks what a server may have to correct with a change of its own.
-//! 5. It remembers the client's request, so that a retry does not count twice.
-//!
-//! The last two steps are needed because a client may send one request to two servers. Each then writes a change, an
-//! *attempt*, and both notes have the same *receipt*: the hashes of the idempotency key and of the edit.
+//! 1. It computes the change's [`Stamp`], which says what the author had seen, and adds it to the history.
+//! 2. It applies the operations to both trees.
+//! 3. It notes where the plain tree may have drifted, so that the next writer makes it read like the merged one.
+//! 4. It records what a server may have to correct: concurrent attempts of one request, and silent changes.
+//! 5. It remembers the receipt of the client's request, so that a retry does not count twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -365,8 +362,8 @@ impl DocumentState {
 
 /// Computes a change's stamp, and the rules that it was written for. `None` if it does not follow the applied changes.
 ///
-/// The stamp also names the *lives* that the change belongs to. Each creation of the document starts a life, an edit
-/// continues those of its parents, and a delete ends them. A recreated document thus shows none of its old values.
+/// The stamp also names the lives that the change belongs to: a creation starts one, an edit continues those of its
+/// parents, and a delete ends them.
 fn stamp(history: &History, header: &ChangeHeader, note: Option<&Note>) -> Option<(Arc<Stamp>, Rules)> {
     if header.actor.0.len() != ACTOR_BYTES || history.contains(&header.hash) {
         return None;

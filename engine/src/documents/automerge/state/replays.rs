@@ -1,14 +1,9 @@
-//! Removes what only a second replay of one late change keeps alive.
+//! Records the concurrent replays of each late change, so that a [correction](crate::documents::automerge::corrections)
+//! can remove what only a second replay keeps alive.
 //!
-//! Two nodes that hold the same late change can replay it at once. Each of its values then has a *double*.
-//! ConcurrentReplays read as one value, but a write that has seen only one of them leaves the other.
-//!
-//! For example, B and C both hold the late change `x = 1`, and only C holds its successor `x = 2`. C's replays
-//! overwrite C's 1, and B's 1 remains as a conflict. A merge of the originals has none, so a server removes that
-//! *stale* double with a [correction](crate::documents::Correction).
-//!
-//! The rule is that **a change that has seen one replay of a late change *knows* all its replays**. This module records
-//! the replays, and [`search`] finds where the merge has broken that rule.
+//! The rule is that **a change that has seen one replay of a late change counts as having seen all its replays**. The
+//! methods say that it "knows" them. The merge does not follow that rule, so the correction searches for the places
+//! where it makes a difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 

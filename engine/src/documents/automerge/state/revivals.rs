@@ -1,15 +1,15 @@
-//! Finds a delete that only the engine's own changes have undone.
+//! Finds a delete that only silent changes have undone.
 //!
 //! Any change that a delete has not seen revives the document, and earlier releases rely on that. But these kinds of
-//! change are *silent*, which means that they add nothing that a client has written:
+//! change add nothing that a client has written:
 //!
-//! - a [correction](super::repeats), which removes what a retried request has written twice;
+//! - a correction, which removes what two attempts of a request have written twice;
 //! - a replay that has no operations, and only records that it has happened;
-//! - a [key record](super::key_records);
+//! - a change that only records an idempotency key;
 //! - an attempt of a write with a base, if the delete has seen another attempt.
 //!
-//! If only silent changes keep the document alive, a server deletes it again. A [`Stamp`] identifies a change, and says
-//! which others it has seen.
+//! If only such changes keep the document alive, a server deletes it again, with a
+//! [correction](crate::documents::automerge::corrections).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,5 @@
-//! Encodes and decodes a snapshot: a state that is [pruned](pruning) to what later changes can still need.
-//!
-//! The *cut* is the point in the history up to which a snapshot reaches. A document has two trees: the *merged* tree
-//! holds what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads.
+//! Encodes and decodes a snapshot: the state at a [`Cut`], without the overwritten values that no later change can
+//! need. To drop those is to *prune* the state, and [`pruning`] decides which they are.
 //!
 //! # Format
 //!
@@ -187,7 +185,7 @@ fn packed_extra_state(change: &[u8]) -> Option<&str> {
     std::str::from_utf8(chunk::message(change)?).ok()?.strip_prefix(STATE_PREFIX)
 }
 
-/// The top-level maps that the stamps name. Each creation of the document, or *life*, has its own.
+/// The top-level maps that the stamps name. Each life has its own.
 fn roots(stamps: &Stamps) -> BTreeSet<Id> {
     stamps.iter().flat_map(|(_, stamp)| stamp.lives.iter().chain(&stamp.lingering)).map(|life| life.root).collect()
 }

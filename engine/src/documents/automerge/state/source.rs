@@ -1,12 +1,12 @@
-//! The *source* of a document: the snapshot and encoded changes that its state was built from.
+//! Holds the snapshot and the encoded changes of a document, and builds a state from them.
 //!
-//! A state cannot undo a change. To drop an invalid change, or to take a snapshot at an earlier point (a *cut*), the
-//! document builds a new state from its source. A *chunk* is one encoded change, and the *genesis* the implicit first.
+//! A state cannot undo a change. To drop an invalid change, or to take a snapshot at an earlier point, the document
+//! builds a new state from its [`Source`].
 //!
 //! # Long histories
 //!
 //! A state holds every overwritten value, so 1,000 rewrites would take 1,000 times the document's memory. While it
-//! applies so many operations, the source therefore *prunes* the state now and then, exactly as a snapshot would. The
+//! applies so many operations, the source therefore prunes the state now and then, exactly as a snapshot would. The
 //! rule of snapshots then holds too: a change that was not known at that time must have seen all that was applied. For
 //! any other change, and to judge an invalid one, the document builds its state again.
 

@@ -1,12 +1,8 @@
-//! The two [trees](super::tree) of a document, and how the operations of a change enter them.
+//! Holds the two [trees](super) of a document, and applies the operations of a change to both.
 //!
-//! The *merged* tree holds what the authors meant, and is what reads show. The *plain* tree holds the operations as
-//! Automerge understands them. It validates changes, and tells the next writer what an earlier release would read.
-//!
-//! The trees differ where a change's [note](super::note) gives an operation a *role*. For example, a move is a delete
-//! and an inserted *copy* in the plain tree, but only a new position, a *marker*, in the merged tree.
-//!
-//! A [step](super::steps) is a decoded operation. Its `preds` are the plain values that it replaces or increments.
+//! The plain tree takes each operation as Automerge does, and so finds the invalid ones. The merged tree takes it in
+//! the same way, unless the change's note gives it a role. For example, a move is a delete and an inserted copy in the
+//! plain tree, but only a marker in the merged tree.
 
 use serde::{Deserialize, Serialize};
 
@@ -209,7 +205,7 @@ impl Merging<'_> {
         unused_roles.is_empty().then_some(())
     }
 
-    /// Overwrites the old values. That also *covers* what the author had seen inside them, so that only concurrent
+    /// Overwrites the old values. That also covers what the author had seen inside them, so that only concurrent
     /// writes in there become conflicts.
     fn remove_overwritten(&mut self, change: &Steps, note: &Note) -> Option<()> {
         let mut overwritten: Vec<Serial> = note.overwrites.iter().map(|id| self.pool.serial_or_invalid(*id)).collect();
@@ -311,7 +307,7 @@ impl Merging<'_> {
         Some(())
     }
 
-    /// Gives a new position its *identity*: a hash such that all insertions with it read as one element. The position
+    /// Gives a new position its identity. The position
     /// before it already has one.
     ///
     /// | The position | Its identity comes from |

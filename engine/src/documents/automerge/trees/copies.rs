@@ -1,4 +1,6 @@
-//! Maps the copies in the plain tree to the merged values and positions that they stand for.
+//! Maps each copy in the plain tree to its origins: the merged values or the position that it stands for.
+//!
+//! A writer makes a copy where Automerge would otherwise read another value than the merged tree, as after a move.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Which change has seen which, and which creation of the document each change continues.
+//! Says which change has seen which, and to which life of the document each change belongs. A [`Stamp`] holds both for
+//! one change.
 //!
 //! A vector clock for every change would cost changes times authors. Most changes have seen everything that was applied
 //! before them, so a [`VectorClock`] stores its index in the order of application and only the exceptions.
@@ -6,14 +7,10 @@
 //! For example, a1, b1 and a2 are applied in this order, and a2 has not seen b1. The clock of a2 has the index 3, and
 //! one exception: none of b's changes.
 //!
-//! Each creation of the document starts a [`Life`] with its own top-level map. An edit continues the lives of the edits
-//! that it follows, and a delete ends them. The document shows the lives of its heads, so a concurrent edit revives a
-//! deleted life, while a concurrent creation does not. If a deletes the document while b edits it, b's head
-//! still continues the first life. If b instead deletes it and creates it again, only the second life shows.
-//!
-//! A *stamp* is a change's clock with its lives. The *cut* is the point up to which a snapshot replaces the changes,
-//! and the *genesis* is the implicit first change. Edits of an earlier release have no *note*, the record of what their
-//! author meant.
+//! Each creation of the document starts a [`Life`]. An edit continues the lives of the edits that it follows, and a
+//! delete ends them. The document shows the lives of its heads, so a concurrent edit revives a deleted life, while a
+//! concurrent creation does not. If a deletes the document while b edits it, b's head still continues the first life.
+//! If b instead deletes it and creates it again, only the second life shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

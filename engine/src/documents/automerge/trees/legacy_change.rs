@@ -1,17 +1,8 @@
-//! Applies the operations of an earlier release to the merged tree.
+//! Applies a legacy change, which has no note, to the merged tree.
 //!
-//! A document has two trees: the *merged* tree holds what the authors meant, and the *plain* tree what Automerge, and
-//! so an earlier release, reads.
-//!
-//! The plain tree can hold *copies*. For example, it shows a move as a delete and an inserted copy, while the merged
-//! tree keeps the element, the copy's *origin*. If an earlier release then edits the copy, this module redirects the
-//! edit to the origin. Without copies, both trees get the same operations.
-//!
-//! An operation's *predecessors*, `preds`, are the plain values that it replaces or increments. A *legacy* write is one
-//! by an earlier release, as all writes here are.
-//!
-//! Overwriting a container also *covers* what the author had seen inside it, so that only concurrent writes in there
-//! become conflicts.
+//! Such a change names the values of the plain tree, which can be [copies](super::copies). For example, the plain tree
+//! shows a moved element as a copy, while the merged tree keeps the original. If an earlier release then edits the
+//! copy, this module redirects the edit to the original. Without copies, both trees get the same operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The top-level maps of the merged tree.
+//! Names the roots of the merged tree: the top-level map of each life that reads use.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Decodes the operations of a change into *steps*: operations that name values and texts by their place in the
+//! Decodes the operations of a change into [`Step`]s, which name values and texts by their place in the
 //! [pool](super::pool), and so need no allocation.
 //!
 //! A reference to an operation that is unknown, or not earlier than its own, becomes [`Serial::INVALID`]. No tree holds
@@ -140,7 +140,7 @@ impl Steps {
 }
 
 impl Step {
-    /// See [`Target::scratch`](super::op::Target::scratch).
+    /// See [`Target::scratch`](crate::documents::automerge::format::Target::scratch).
     pub(crate) fn is_in_scratch_field(&self) -> bool {
         self.at.container == Serial::ROOT && matches!(self.at.key, SlotKey::Field(name) if name.len == 0)
     }

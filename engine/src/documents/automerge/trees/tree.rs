@@ -1,36 +1,30 @@
 //! The values of a document, overwritten ones included, as a tree of operations.
 //!
-//! A *slot*, which is a field or element, holds every value written to it. A value is *live* until it is overwritten.
 //! Overwriting a container also *covers* what its author had seen inside, so whatever is still uncovered in there was
-//! written concurrently.
+//! written concurrently. For example, A removes the object `{"x": 1}` while B adds `"y": 2` to it. The removal covers
+//! `x`, but not `y`. That write is stranded, and reads list the object as a conflict.
 //!
-//! A list is a tree of *positions* (RGA): each follows the position that its author saw before it, and of two that
-//! follow the same one, the greater id comes first. An insertion creates a position that holds the element's values. A
-//! move creates a *marker*: a position that only names the element (Kleppmann, "Moving Elements in List CRDTs", 2020).
+//! A list is a tree of positions (RGA): each follows the position that its author saw before it, and of two that follow
+//! the same one, the greater id comes first. Markers follow Kleppmann, "Moving Elements in List CRDTs", 2020.
 //!
 //! All mutations commute, and each costs a few lookups, apart from covering.
 //!
-//! For example, A removes the object `{"x": 1}` while B adds `"y": 2` to it. The removal covers `x`, but not `y`. That
-//! write is *stranded*, and reads list the object as a conflict.
-//!
 //! # Concurrent writes that read as one
 //!
-//! Such writes *unite*, as two objects in one field do. This tree stores them apart, with what a read needs to unite
-//! them:
+//! This tree stores such writes apart, with what a read needs to unite them:
 //!
 //! | Two servers each | The tree records |
 //! |---|---|
-//! | create the list `[a]` in one field | equal *shapes*: hashes of the values as they were written |
-//! | turn `[a]` into `[a, b]` | two positions with one *identity*, a hash that names the element |
-//! | insert an element for one retried request | one identity too, and the values inside as *duplicates* |
-//! | increment different counters for one retried request | one increment as a *repeat* of the other |
-//!
-//! Each change that carries out a retried request is an *attempt*. A *legacy* write comes from an earlier release.
+//! | create the list `[a]` in one field | that the lists were written with equal shapes |
+//! | turn `[a]` into `[a, b]` | two positions with one identity |
+//! | insert an element for one retried request | one identity too, and the values inside as duplicates |
+//! | increment different counters for one retried request | one increment as a duplicate of the other |
 //!
 //! # Storage
 //!
-//! One array holds an [entry] for each [serial](super::pool). That suffices for the ordinary value, which is live and
-//! alone in its slot. Side tables hold the exceptions, so a conflict costs nothing outside its own slot.
+//! One array holds an [entry] for each [`Serial`], which is the local number of an operation. That suffices for the
+//! ordinary value, which is live and alone in its slot. Side tables hold the exceptions, so a conflict costs nothing
+//! outside its own slot.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -6,11 +6,11 @@
 //!
 //! For example, `[a, b, 1, c]` becomes `[c, a, b, 2]` in three steps:
 //!
-//! 1. `a` and `b` are the longest common subsequence, so they *stay*.
-//! 2. `c` is in both arrays but cannot stay, so it *moves*.
-//! 3. `1` and `2` are of one kind, and in the same gap between the elements that stay, so `2` *replaces* `1`.
+//! 1. `a` and `b` are the longest common subsequence, so they stay.
+//! 2. `c` is in both arrays but cannot stay, so it moves.
+//! 3. `1` and `2` are of one kind, and in the same gap between the elements that stay, so `2` replaces `1`.
 //!
-//! An element's *name* is its unique identifier as text. Elements that are the same get the same *number*.
+//! The algorithm compares numbers, so elements that are the same first get the same number.
 
 mod ends;
 
@@ -120,7 +120,8 @@ fn displaced_by_number(old_numbers: &[usize], stays: &[Pair]) -> BTreeMap<usize,
     displaced
 }
 
-/// The kinds of the elements at `indexes`. Leaves out objects with a name, because another name means another object.
+/// The kinds of the elements at `indexes`. Leaves out objects with a unique identifier, because another identifier
+/// means another object.
 fn replaceable(
     values: &[Value],
     names: &[Option<String>],

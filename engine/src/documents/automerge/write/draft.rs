@@ -1,11 +1,14 @@
 //! Collects effects on the merged tree as the operations and the note of one change.
 //!
-//! An ordinary edit starts from the document's JSON. A replay cannot: it also writes beside winners, and into values
-//! that have lost. So it names its targets in the *merged* tree directly.
+//! An ordinary edit starts from a view. A replay or a correction cannot: it also writes beside winners, and into values
+//! that have lost. So it names its targets in the merged tree directly.
 //!
-//! If the *plain* tree, which Automerge reads, has the same target, the operation goes there. Otherwise it goes into
-//! the scratch field, and a role in the note gives its meaning. The ordinary writer then brings the plain tree
-//! [up to date](Drafted::plain_update), once for many such changes.
+//! If the plain tree has the same target, the operation goes there. Otherwise it goes into the scratch field, and a
+//! role in the note gives its meaning. The ordinary writer then brings the plain tree [up to
+//! date](Drafted::plain_update), once for many such changes.
+//!
+//! A drafted change has seen the whole document, so it cannot cause a conflict by being concurrent. Where it needs one,
+//! it writes a value with the role `Loses`, which reads only list as a rival. The methods call that a loser.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -288,7 +291,7 @@ impl Drafted {
         Self { record, ..Self::new(written) }.into_correction()
     }
 
-    /// See [`key_records`](crate::documents::automerge::key_records).
+    /// A silent change that only stores a receipt.
     pub(crate) fn key_record(state: &DocumentState, receipt: Receipt) -> Self {
         Self { receipt: Some(receipt), ..Self::new(Written::new(first_id(state))) }
     }

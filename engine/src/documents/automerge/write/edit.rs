@@ -1,12 +1,11 @@
-//! Applies a request to a [view](super::view). This is the only place that decides what a request means.
+//! Applies a request to a view. This is the only place that decides what a request means.
 //!
-//! A *view* is the document as a tree of items, each with the stored values that it shows. An item's
-//! *rivals* are the concurrent values that have lost against it. An edit changes the view, and collects what it
-//! overwrites. Overwriting a rival resolves its conflict.
+//! An edit changes the view, and collects the stored values that it overwrites. Overwriting a rival resolves its
+//! conflict.
 //!
-//! A PUT or merge patch is applied as a *difference*, by the `differ*` methods, so that concurrent edits of other parts
-//! survive. For example, a PUT of `{"a": 1, "b": 3}` on `{"a": 1, "b": 2}` overwrites only `b`. A *receipt* identifies
-//! a request with an idempotency key, so that its retries insert the same elements.
+//! The `differ*` methods diff a PUT or merge patch against the view, and change only what differs, so that concurrent
+//! edits of other parts survive. For example, a PUT of `{"a": 1, "b": 3}` on `{"a": 1, "b": 2}` overwrites only `b`. A
+//! JSON Patch says itself what it changes; see [`patch`].
 
 mod patch;
 
@@ -45,7 +44,7 @@ pub(crate) struct Editing<'a> {
     pub(super) has_spared_values: bool,
 }
 
-/// What a difference is computed for.
+/// The kind of body that is diffed against the view.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Body {
     /// Only the values that differ count as written. A missing field is removed.

@@ -1,17 +1,12 @@
-//! Finds the operations of an edit. That is the part of an edit which can grow with the document.
+//! Holds the finished operations of a change until the engine has chosen their author.
 //!
-//! To *write* an edit is to find its operations, and to *seal* them is to encode them as a change. The engine's task
-//! does both for a quick edit. A slow one takes three steps:
+//! There are two reasons to make a [`Plan`]:
 //!
-//! 1. `takes_long` estimates the work in *nodes*, which are fields and elements here.
-//! 2. A job calls `plan_for_any_author`, which writes the edit for a placeholder author and returns a [`Plan`].
-//! 3. The engine passes the plan back in `by`, the [`Signature`] with the change's metadata. `write` or
-//!    `encode_planned` then only fills in the author. If the document has changed in the meantime, they ignore the
-//!    plan.
+//! - A request is [too slow](super::cost) for the engine's task, so a job finds its operations, for a placeholder
+//!   author. If the document has changed in the meantime, it ignores the plan.
+//! - A replay or a correction has [drafted](super::draft) its operations, and has no request to find them from.
 //!
-//! A document has two trees. This release reads the *merged* tree, and earlier releases read the *plain* tree.
-//! To show them a move, a change must also hold a *copy* of the moved value. If a change grows too large, the writer
-//! falls back to another [`Style`].
+//! The engine passes the plan back to the document in the [`Signature`], with the other metadata of the change.
 
 use std::borrow::Cow;
 

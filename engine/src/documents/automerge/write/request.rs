@@ -1,4 +1,8 @@
-//! Finds the operations of a request.
+//! Finds the operations of a client's request: it [applies](super::edit) the request to a view, checks the limits of a
+//! document, and passes the view to the [`writer`].
+//!
+//! The operations must fit into one change. To show a move in the plain tree, they must also hold a copy of the moved
+//! value, so even a small request can exceed that. The caller then tries the next [`Style`].
 
 use serde_json::Value;
 
@@ -40,7 +44,7 @@ pub(crate) enum Style {
     Exact,
     /// Replaces each changed array; see [`whole_arrays`].
     WholeArrays,
-    /// Omits the copies for the plain tree. It comes last, because earlier releases [miss](mod@write) such an edit.
+    /// Omits the copies for the plain tree. It comes last, because earlier releases [miss](writer) such an edit.
     MergedOnly,
 }
 

@@ -1,25 +1,16 @@
-//! Turns an edited [view](super::view) into operations and their [note](super::note).
-//!
-//! The *view* is the document as JSON, with the ids of its stored values. A document has two trees: the *merged* tree
-//! holds what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads. The operations
-//! update the plain tree, and the *note* gives them *roles* where the merged tree differs.
+//! Turns an edited view into operations and their note.
 //!
 //! The writer walks the view beside the plain tree, and makes the plain tree read as the view. Usually the two differ
 //! only by the edit, and each operation means what it says. After a move, or a merge that Automerge would read
-//! differently, the writer also deletes and copies plain values. The note marks those operations as copies. It
+//! differently, the writer also deletes and copies plain values. The note marks those operations as copies. The writer
 //! visits only the values that the edit has opened, and those where such a [`drift`] is possible.
+//!
+//! A *host* is a plain value that already shows an item of the view, so that the item needs no copy. For example, an
+//! edit moves `a` to the end of `[a, b]`. The plain `b` stays as a host. The writer inserts a second `a` after it, with
+//! the roles `Move` and `Copy`, and deletes the first plain `a`.
 //!
 //! If the copies do not fit into one change, the writer leaves the plain tree alone and puts the edit's values into the
 //! scratch field. Earlier releases then miss the edit until a later change has room for it.
-//!
-//! The *scratch field* has the empty name, and the change deletes its own values there again. A *host* is a plain value
-//! that already shows an item of the view. A *rival* is a value that has lost a conflict.
-//!
-//! Concurrent maps *unite*: they read as one object. An element's *identity* is a hash that equal concurrent insertions
-//! share.
-//!
-//! For example, an edit moves `a` to the end of `[a, b]`. The plain `b` stays as a host. The writer inserts a second
-//! `a` after it, with the roles `Move` and `Copy`, and deletes the first plain `a`.
 
 mod array;
 mod drift;
@@ -265,8 +256,7 @@ impl ViewWriter<'_> {
     }
 
     /// Decides whether the plain tree can keep `plain_values`, the live values of the item's field or element.
-    /// `merged_values` belong to the item and its live rivals. A plain value's *origins* are the merged values that it
-    /// stands for.
+    /// `merged_values` belong to the item and its live rivals.
     ///
     /// Returns the hosts, and the plain values to delete. Returns `None` if the item needs a new copy, for one of two
     /// reasons:

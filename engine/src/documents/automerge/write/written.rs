@@ -1,9 +1,7 @@
-//! The operations of a change and their [note](super::note), while a writer collects them.
+//! The operations of a change and their note, while a writer collects them.
 //!
-//! The operations update the *plain tree*, which is what Automerge reads. The *note* gives an operation a *role* where
-//! it means something else, and lists the *merged* values, those that reads show, which the change overwrites. The
-//! *scratch field* takes operations that Automerge must not show. An element's *identity* is a hash that equal
-//! concurrent insertions share, and its *shape* is the hash of its value.
+//! The operations update the plain tree. The note gives an operation a role where it means something else in the merged
+//! tree, and lists the merged values that the change overwrites.
 //!
 //! A change is built in three steps:
 //!
@@ -42,7 +40,8 @@ pub(crate) struct Written {
     /// False if the operations only concern the plain tree.
     pub(crate) has_effect: bool,
     /// The client has named the present version as its base. On a server with more changes, another attempt would
-    /// replay a [branch change](super::replay::branch), so this one counts as a replay of that too.
+    /// replay a [branch change](crate::documents::automerge::replay::branch), so this one counts as a replay of that
+    /// too.
     pub(crate) has_base: bool,
 }
 
@@ -139,7 +138,7 @@ impl Written {
     }
 
     /// Call after the last operation, with the merged values that the change overwrites. These can differ from the
-    /// *predecessors* (`preds`), which are the values that its operations replace in the plain tree.
+    /// predecessors (`preds`), which are the values that its operations replace in the plain tree.
     pub(crate) fn finish(mut self, mut overwritten: BTreeSet<Id>) -> Self {
         self.has_effect |= !overwritten.is_empty();
 

@@ -1,9 +1,8 @@
 //! Collects operations, and writes them column by column.
 //!
-//! Automerge stores a change as a table with one row for each operation. A row names its map or list (the *container*),
-//! a field or list position in it (the *key*), an action, a value, and the operations that it overwrites (its
-//! *predecessors*). Neighbouring rows are alike, so most columns are run-length encoded: `7, 7, 7, 1, 2` becomes `3, 7,
-//! -2, 1, 2`.
+//! Automerge stores a change as a table with one row for each operation. A row names a container, a field or list
+//! position in it (Automerge's "key"), an action, a value, and the operation's predecessors. Neighbouring rows are
+//! alike, so most columns are run-length encoded: `7, 7, 7, 1, 2` becomes `3, 7, -2, 1, 2`.
 
 use crate::documents::automerge::format::chunk::{
     ACTION, COUNTER, DELETE, DOUBLE, FALSE, INCREMENT, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, MAKE_LIST, MAKE_MAP,

@@ -1,7 +1,6 @@
-//! Lists the conflicts of a [view](super): the fields and elements where a losing value, a *rival*, differs from the
-//! shown one.
+//! Lists the conflicts of a [view](super): the fields and elements where a rival differs from the shown value.
 //!
-//! The tree marks the containers around each concurrent write as *contested*. The search opens only those.
+//! The tree sets [`Flag::Contested`] on the containers around each concurrent write. The search opens only those.
 
 use serde_json::{Map, Value};
 

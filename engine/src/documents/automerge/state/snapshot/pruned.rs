@@ -1,4 +1,5 @@
-//! The parts of a [tree](crate::documents::automerge::tree) as a snapshot stores them, and their way back into trees.
+//! The parts of a [tree](crate::documents::automerge::trees::Tree) as a snapshot stores them, and their way back into
+//! trees.
 //!
 //! These types are a stored format: their fields and the order of those can never change.
 

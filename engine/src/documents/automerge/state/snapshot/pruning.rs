@@ -1,18 +1,10 @@
 //! Reduces the trees of a state to what later changes can still need.
 //!
-//! Some later changes may be concurrent with the cut. An operation is *settled* if all of them have seen it. A value
-//! is dropped only if all operations that overwrote it are settled, so no later change can tell the difference.
+//! Some later changes may be concurrent with the cut. An operation is *settled* if all of them have seen it. A value is
+//! dropped only if all operations that overwrote it are settled, so no later change can tell the difference.
 //!
 //! For example, A deletes the object `address` before the cut. If a later change of B has not seen that delete, it may
 //! write to `address.city`, so the snapshot keeps the object. Otherwise [`Pruning`] leaves it out.
-//!
-//! These terms come from [`tree`](crate::documents::automerge::tree):
-//!
-//! | Term | Meaning |
-//! |---|---|
-//! | position | a point in a list, which follows the one that its author saw before it |
-//! | marker | the position to which a move has taken an element |
-//! | cover | to overwrite a value together with the writes inside it that the author had seen |
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! The [shapes and identities](crate::documents::automerge::identity) of a [tree](super).
+//! The [shapes and identities](Digest) of a [tree](super).
 //!
 //! Only a merge compares them, and hashing a value costs more than storing it. So the tree computes them on demand:
 //!
-//! - A container's shape derives from its *original* values, those that its own change wrote into it.
+//! - A container's shape derives from the values that its own change wrote into it, which have [`Flag::Original`].
 //! - An identity derives from the position's segment or id, unless a note has given it another one.
 //!
 //! A snapshot drops overwritten values, so it brings the shapes with it.
@@ -26,7 +26,7 @@ pub(super) struct Digests {
     indexed: usize,
 }
 
-/// Whether another insertion can have a position's identity. A position that can share it is *tagged*.
+/// Whether another insertion can have a position's identity. A position that can share it has [`Flag::Tagged`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Tag {
     /// The identity is unique in this list. Only another list's insertion can share it, if the two lists unite.

@@ -73,7 +73,7 @@ pub(super) struct Links {
     pub(super) overwrite: u32,
 }
 
-/// A property of an entry. The [tree](super) defines the terms.
+/// A property of an entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Flag {
     /// The value was written without a note.
@@ -86,6 +86,7 @@ pub(crate) enum Flag {
     Opened,
     /// The number has a tally of increments.
     Incremented,
+    /// A change that had seen the value has overwritten a container around it.
     Covered,
     /// The value or a container around it is overwritten.
     Hidden,
@@ -101,6 +102,7 @@ pub(crate) enum Flag {
     Initial,
     /// The position has [`Tag::Current`](super::Tag::Current), unless it is also retired.
     Tagged,
+    /// The position has [`Tag::Retired`](super::Tag::Retired).
     Retired,
     /// Another position of the list may have the same identity.
     Shared,

@@ -1,7 +1,7 @@
 //! Turns the positions of the lists that read as one array into its elements.
 //!
 //! In an ordinary list, each position with a live value is one element, and nothing has to be computed. Otherwise
-//! the positions are *resolved*, and the result is kept until one of them changes:
+//! these rules resolve the positions into elements, and the result is kept until a position changes:
 //!
 //! - Insertions with one identity are one element.
 //! - An element is shown at the first of its markers in list order, or else at the first of its live insertions. Taking

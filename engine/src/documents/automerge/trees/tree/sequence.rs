@@ -1,7 +1,7 @@
 //! The slots of a container in their order, once that is no longer the order of their serials.
 //!
-//! The slots lie in *blocks* of up to 64, so an insertion shifts only one block, and a search skips whole blocks. A
-//! block keeps its *number* when others are inserted before it, so a position can remember where it is.
+//! The slots lie in blocks of up to 64, so an insertion shifts only one block, and a search skips whole blocks. A
+//! block keeps its number when others are inserted before it, so a position can remember where it is.
 
 use std::cell::Cell;
 use std::cmp::Ordering;

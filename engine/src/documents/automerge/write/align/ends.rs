@@ -1,7 +1,7 @@
 //! Pairs the elements that are the same at both ends of two arrays, without building their JSON.
 //!
 //! Only the rest needs an [alignment](super). If `[a, b, c, d]` becomes `[a, x, d]`, the rest is `[b, c]` and `[x]`.
-//! Two elements are the same if they are equal, or have the same unique *identifier*, such as an `id` field.
+//! Two elements are the same if they are equal, or have the same unique identifier, such as an `id` field.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;

@@ -7,8 +7,8 @@
 //! | unmoved, and in order in the plain list | stays | stays |
 //! | unmoved, but missing or out of order there | is inserted again | stays, by the role `Shows` |
 //!
-//! An element's *identity* is a hash that equal concurrent insertions share. A *plain index* counts the live elements
-//! of the plain list before the edit, and a *stored index* those of the merged array.
+//! A `plain_index` counts the live elements of the plain list before the edit, and the index of a [`StoredElement`]
+//! those of the merged array.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,11 +1,11 @@
-//! Finds where the plain tree may have *drifted*: where it no longer reads like the merged tree.
+//! Finds where the plain tree may have drifted, so that it no longer reads like the merged tree.
 //!
 //! An edit leaves the two trees reading alike, for all the changes that it has seen. So they can differ only where
-//! changes have written since the last edit that had seen all others. The trees record those slots as *touched*.
+//! changes have written since the last edit that had seen all others. The trees record those slots as touched.
 //!
 //! | A field or element that | The writer |
 //! |---|---|
-//! | is touched, or lies inside a touched one | *suspects* it: compares it, and opens it if the trees differ |
+//! | is touched, or lies inside a touched one | suspects it: compares it, and opens it if the trees differ |
 //! | holds a touched one | opens it |
 //! | is any other | leaves it closed, unless the edit has opened it |
 //!
@@ -59,7 +59,7 @@ impl<'a> Drift<'a> {
 
     /// Opens the elements that may have drifted. `host` is the plain list that shows the array.
     ///
-    /// Returns whether the two are *aligned*: the list shows each stored element at its stored index. If not, all
+    /// Returns whether the two are aligned: the list shows each stored element at its stored index. If not, all
     /// elements are open.
     pub(super) fn open_elements(&self, array: &mut Array<'_>, host: Serial, is_suspect: bool) -> bool {
         let positions = self.trees.plain.live_positions(host);

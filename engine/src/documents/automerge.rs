@@ -37,7 +37,8 @@
 //! `[{"op": "add", "path": "/tags/-", "value": "c"}]` with an idempotency key.
 //!
 //! 1. The engine asks the [`document`] whether it `has_applied` that key. It has not, so the engine calls
-//!    `edit_signed`, and `document::edits` takes the steps 2 to 6.
+//!    `edit_signed`, and `document::edits` takes the steps 2 to 6. It leaves the first three of them to
+//!    `write::request`.
 //! 2. `read::view` gives a view: the document as JSON in which each part remembers where it is stored. The view loads
 //!    only what is asked for, which here is the array `tags`.
 //! 3. `write::edit` applies the patch to the view, which now has a third element that is not stored anywhere.
@@ -47,7 +48,7 @@
 //! 5. `format::encode` encodes the operation and the note as a change. The engine will store that, and push it to its
 //!    peers.
 //! 6. [`state`] applies the change: it records what the author had seen, adds `"c"` to both [`trees`], and remembers
-//!    the receipt. Each peer takes this same step, through `trial`.
+//!    the receipt. Each peer takes this same step when it verifies the change, in `trial`.
 //! 7. A read walks the merged tree with `read::shown`, and returns `{"tags": ["a", "b", "c"]}`.
 //!
 //! Suppose that the response is lost, and the client sends the patch to a server that lacks the change. That server
@@ -68,11 +69,11 @@
 //!    nor an earlier replay of it.
 //! 3. `replay::counterparts` searches the cluster's document for what the change refers to. It finds the array and
 //!    `"a"`, but not `"b"`.
-//! 4. `replay::translation` therefore inserts `"c"` after `"a"`. It collects its operations in a [`write::Draft`],
-//!    because a replay names stored values directly and needs no view.
+//! 4. `replay::translation` therefore inserts `"c"` after `"a"`. A replay names stored values directly and needs no
+//!    view, so it collects its operations in a [`write::Draft`].
 //! 5. `replay::naming` records in the note which late change this one stands for, so that no server replays it again.
-//! 6. The draft reaches `edit_signed` as a [`Plan`], and takes the steps 5 and 6 of the PATCH. Reads return
-//!    `["a", "c"]`.
+//! 6. The engine passes the finished operations to `edit_signed`, as a [`Plan`]. They take the steps 5 and 6 of the
+//!    PATCH. Reads return `["a", "c"]`.
 //!
 //! A client's edit that names an outdated version as its base takes the same path. `replay::branch` first makes the
 //! edit on a copy of that version, and then treats the resulting change as a late one.

@@ -56,7 +56,7 @@ pub(crate) struct ReplayRecord {
 pub(crate) struct Replayed {
     /// The last change up to which all but the increments were replayed.
     pub(crate) fields: u64,
-    /// The last change up to which the increments were replayed too. Not every node may do that for another.
+    /// The last change up to which the increments were replayed too. Not every server may do that for another.
     pub(crate) increments: u64,
     /// The last change that may have been listed instead.
     pub(crate) conflicts: u64,

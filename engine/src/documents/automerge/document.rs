@@ -40,7 +40,7 @@ use crate::time::Wall;
 pub struct AutomergeDocument {
     /// The changes, and the state that is built from them.
     pub(super) built: Built,
-    /// The value and conflicts by the rules of an earlier release. Present only while those rules apply.
+    /// What release 0.1.0 reads. It is present only while [its rules](legacy) apply.
     pub(super) legacy_value: Option<Box<LegacyValue>>,
     /// Whether the document has decoded its snapshot, and the image of that was not taken yet.
     has_new_image: bool,

@@ -30,11 +30,17 @@
 //! A *position* is a place in a list. An insertion creates a position, which is also the slot of the new element. A
 //! move creates a *marker*: a position that holds no value, and only names the moved element.
 //!
-//! A write is *stranded* if it went into a value that another change has concurrently removed. Reads list that value as
-//! a conflict.
+//! Overwriting a container also *covers* what its author had seen inside. Any other write in there was concurrent, and
+//! is *stranded*: reads list the removed value as a conflict. For example, A removes the object `{"x": 1}` while B adds
+//! `"y": 2` to it. The removal covers `x`, and `y` is stranded.
 //!
 //! A *life* lasts from one creation of the document to its delete. Each life has its own top-level map, its root, so a
 //! document that is created again shows none of its old values.
+//!
+//! # Two types that all higher layers use
+//!
+//! A [`Serial`] is the local number of an operation, and so names the value, slot or position that it created. Unlike
+//! an `Id`, it means nothing to another server. A [`Stamp`] names a change, and says which others it has seen.
 
 mod apply;
 mod copies;

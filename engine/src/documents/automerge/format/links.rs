@@ -1,9 +1,9 @@
 //! Records which operations stand for a late change.
 //!
-//! A replay gives its values new ids, but later late changes still name the old ones. Another node may replay those,
-//! or the same node after a crash. So each replay stores a [`Link`] in the document: from the actor and sequence number
-//! of the late change, its name, to the range of its own ids. A change writes one value into a field or element, so the
-//! range identifies each value.
+//! A replay gives its values new ids, but later late changes still name the old ones. Another server may replay those,
+//! or the same server after a crash. So each replay stores a [`Link`] in the document: from the actor and sequence
+//! number of the late change, its name, to the range of its own ids. A change writes one value into a field or element,
+//! so the range identifies each value.
 //!
 //! A creation has a second link, to the root of the life that it has begun or joined.
 //!

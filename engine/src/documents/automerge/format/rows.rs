@@ -248,7 +248,7 @@ pub(crate) struct Rows<'a> {
     /// What the limits of a change still allow.
     name_bytes_left: u64,
     predecessors_left: u64,
-    /// Those of the last row.
+    /// The predecessors of the last row.
     predecessors: SmallVec<Reference, 2>,
     object_actors: Runs<'a, u64>,
     object_counters: Runs<'a, u64>,

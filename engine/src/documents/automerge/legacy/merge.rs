@@ -54,22 +54,22 @@ pub(super) fn merge(
         return None;
     }
 
-    let mut joined = if has_copies {
-        let mut joined = doc.fork_at(base).ok()?;
-        let sequences = joined.get_changes_meta(&[]).into_iter().map(|change| (change.actor.into_owned(), change.seq));
+    let mut merged = if has_copies {
+        let mut merged = doc.fork_at(base).ok()?;
+        let sequences = merged.get_changes_meta(&[]).into_iter().map(|change| (change.actor.into_owned(), change.seq));
         let sequences = sequences.collect();
-        joined.apply_changes(copies.rewritten(&region, base, sequences)).ok()?;
-        joined
+        merged.apply_changes(copies.rewritten(&region, base, sequences)).ok()?;
+        merged
     } else {
         doc.clone()
     };
-    let carried = moved::carry(&mut joined, &moves, &finder.common(base, &moves), |id| copies.representative(id));
+    let carried = moved::carry(&mut merged, &moves, &finder.common(base, &moves), |id| copies.representative(id));
     if !has_copies && carried.is_none() {
         return None;
     }
 
-    let value = read::document(&joined).ok()?;
-    let mut conflicts = read::Conflicts::find(&joined);
+    let value = read::document(&merged).ok()?;
+    let mut conflicts = read::Conflicts::find(&merged);
     conflicts.extend(carried.unwrap_or_default());
     Some(LegacyValue { value, conflicts })
 }

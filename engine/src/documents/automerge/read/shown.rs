@@ -1,8 +1,8 @@
 //! Reads the winning values of the merged tree as JSON, without copying them.
 //!
 //! Nearly all slots have one live value, which a read simply follows. Only where it meets concurrent writes does it ask
-//! [`groups`](mod@super::groups) for the winner, or a [`Layout`] for the elements of an array. The [view](super::view) adds
-//! the rivals.
+//! [`groups`](mod@super::groups) for the winner, or a [`Layout`] for the elements of an array. The [view](super::view)
+//! adds the rivals.
 
 use serde_json::{Map, Number, Value};
 

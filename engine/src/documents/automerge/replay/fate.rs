@@ -46,7 +46,7 @@ enum Presence {
     Gone,
 }
 
-/// A change that is not `is_in_scope` belongs to another author, for whom this node does not write.
+/// A change that is not `is_in_scope` belongs to another author, for whom this server does not write.
 pub(super) fn decide(change: &LateChange, found: &Counterparts<'_>, permit: &Permit, is_in_scope: bool) -> Fate {
     let Counterparts { old, present, .. } = *found;
     let is_own = permit.own.contains(&change.actor());

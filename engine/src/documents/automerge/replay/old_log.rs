@@ -21,7 +21,7 @@ use crate::time::Wall;
 #[derive(Debug)]
 pub(crate) struct OldLog {
     state: DocumentState,
-    /// The late changes in the order of their ids. It is causal, and every node that holds them chooses the same.
+    /// The late changes in the order of their ids. It is causal, and every server that holds them chooses the same.
     changes: Vec<LateChange>,
     /// The index of each late change with operations.
     by_operation: ByOperation<usize>,
@@ -51,7 +51,7 @@ pub(super) struct LateChange {
     pub(super) increments: Vec<(Serial, i64)>,
     /// The root of the life that it begins.
     pub(super) created: Option<Serial>,
-    /// Its client's receipt, or else one that every node derives alike. Concurrent replays thus count once.
+    /// Its client's receipt, or else one that every server derives alike. Concurrent replays thus count once.
     pub(super) receipt: Receipt,
     /// Its replay has that as its own receipt; see [`receipts`].
     pub(super) keeps_receipt: bool,
@@ -424,7 +424,7 @@ fn note_of(held: &HeldChange) -> Option<Note> {
     Steps::decode(&held.chunk, &mut pool).ok()?.take_note(&mut pool).ok()?
 }
 
-/// The request that a change carries out or replays. A change without one gets a key that every node derives alike.
+/// The request that a change carries out or replays. A change without one gets a key that every server derives alike.
 fn request_of(note: &Note, first: Id, seq: u64) -> Receipt {
     let replayed = Original::from_note(note, first).map(|original| original.request);
     replayed.or(note.receipt).unwrap_or_else(|| Receipt::from_hashes(derived_key(&first.author, seq), DERIVED_KEY))

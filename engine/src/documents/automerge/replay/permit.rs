@@ -1,18 +1,18 @@
-//! Says what a replaying server or leaf may write.
+//! Says what a replaying server may write.
 
 use std::collections::BTreeSet;
 
 use crate::documents::lineage::ActorBytes;
 use crate::faults::Faults;
 
-/// What the replaying node may write.
+/// What the replaying server may write.
 #[derive(Clone, Debug)]
 pub(crate) struct Permit {
-    /// The actors of the old log that belong to this node.
+    /// The actors of the old log that belong to this server.
     pub(crate) own: BTreeSet<ActorBytes>,
     /// The actors of the old log that the cluster has purged. A document that they have created must not return.
     pub(crate) purged: BTreeSet<ActorBytes>,
-    /// Whether to replay other authors' changes even if no change of this node follows them.
+    /// Whether to replay other authors' changes even if no change of this server follows them.
     pub(crate) covers_others: bool,
     /// Whether to replay other authors' increments.
     pub(crate) counts_for_others: bool,

@@ -8,8 +8,8 @@
 //! the first key of its record instead, and leaves a second replay to a
 //! [correction](crate::documents::automerge::corrections).
 //!
-//! All nodes must choose alike, or the merge would depend on which replay arrives first. The choice therefore rests on
-//! the late change alone.
+//! All servers must choose alike, or the merge would depend on which replay arrives first. The choice therefore rests
+//! on the late change alone.
 
 use crate::documents::automerge::format::{Id, Note};
 use crate::documents::automerge::trees::{Flag, Serial, TreeRef};

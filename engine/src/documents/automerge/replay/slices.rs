@@ -103,7 +103,8 @@ struct Slice<'a> {
     permit: &'a Permit,
     /// The time of the latest edit, late or not.
     latest: Wall,
-    /// Those of the present document, once a removal has needed them. A replay adds none, as it sees all attempts.
+    /// The duplicates in the present document, once a removal has needed them. A replay adds none, as it sees all
+    /// attempts.
     duplicates: Option<KnownDuplicates>,
 }
 
@@ -220,7 +221,7 @@ impl Slice<'_> {
             self.write(ReplayWrite { record: Some(&ReplayRecord::default()), ..by });
         }
 
-        // A creation covers the deleted lives before it at once. If another node replays one of them concurrently, a
+        // A creation covers the deleted lives before it at once. If another server replays one of them concurrently, a
         // correction can then tell that it has ended. An actor with an awaited change may have written into another
         // life.
         let mut record = self.record_of(change);

@@ -360,7 +360,7 @@ impl<'a> Translation<'a> {
         let mut listed: Vec<Serial> = self.present.stranded_values(&slots).collect();
         listed.retain(|value| !self.draft.overwrites(*value));
         for value in self.found.old.state().view_reader().as_conflict(&[removed]) {
-            // Another node may have replayed an earlier edit of this value, and so have written the copy.
+            // Another server may have replayed an earlier edit of this value, and so have written the copy.
             if listed.iter().any(|listed| Shown::new(self.present, &[*listed]).equals(&value, Equality::Value)) {
                 continue;
             }

@@ -50,6 +50,7 @@ impl Built {
         &self.source
     }
 
+    /// Whether nothing has needed the state yet, so that only the source exists.
     pub(crate) const fn is_unbuilt(&self) -> bool {
         self.state.is_none()
     }

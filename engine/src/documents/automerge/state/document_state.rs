@@ -43,7 +43,7 @@ pub(crate) struct DocumentState {
     /// The concurrent attempts of one request, which may have duplicated array elements.
     #[serde(skip)]
     pub(crate) attempts: ConcurrentAttempts,
-    /// The engine's own changes that may have undone a delete.
+    /// The silent changes that may have undone a delete.
     #[serde(skip)]
     pub(crate) revivals: Revivals,
     /// How far the late changes of each author were replayed.

@@ -26,7 +26,7 @@ pub(crate) struct ConcurrentReplays {
     coverage: BTreeMap<Author, BTreeMap<Author, ReplayCoverage>>,
     /// The replays that create the document, by the root of their life.
     pub(crate) creations: BTreeMap<Id, Id>,
-    /// The replays of creations that have joined a concurrent life instead.
+    /// The replays of creations that have written into a concurrent life instead.
     pub(crate) joining_creations: Vec<Id>,
     /// The first operation and the last counter of each correction that has written copies.
     pub(crate) corrections: Vec<(Id, u32)>,

@@ -8,7 +8,7 @@ use super::history::Life;
 use super::pool::Serial;
 use super::tree::TreeRef;
 
-/// The top-level maps that a read uses. Each creation of the document is a *life* with its own.
+/// The top-level maps that a read uses. Each life has its own.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Roots {
     /// The lives that the document shows or has conflicts in.

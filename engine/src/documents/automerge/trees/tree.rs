@@ -1,8 +1,6 @@
 //! The values of a document, overwritten ones included, as a tree of operations.
 //!
-//! Overwriting a container also *covers* what its author had seen inside, so whatever is still uncovered in there was
-//! written concurrently. For example, A removes the object `{"x": 1}` while B adds `"y": 2` to it. The removal covers
-//! `x`, but not `y`. That write is stranded, and reads list the object as a conflict.
+//! Its terms are those of the [layer](super).
 //!
 //! A list is a tree of positions (RGA): each follows the position that its author saw before it, and of two that follow
 //! the same one, the greater id comes first. Markers follow Kleppmann, "Moving Elements in List CRDTs", 2020.

@@ -90,7 +90,7 @@ impl<'a> Draft<'a> {
         self.overwritten.contains(&value)
     }
 
-    /// Makes the change create the document anew.
+    /// Makes the change create the document again.
     pub(crate) fn begin_life(&mut self) {
         self.drafted.life = Some(if self.state.roots.lives.is_empty() { NewLife::First } else { NewLife::Recreated });
     }

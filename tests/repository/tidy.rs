@@ -301,6 +301,34 @@ fn the_store_does_not_use_the_crate_of_the_spaces() {
 }
 
 #[test]
+fn the_layers_of_a_document_import_in_one_direction() {
+    const FOLDER: &str = "engine/src/documents/automerge";
+    const PATH: &str = "crate::documents::automerge::";
+    const LAYERS: [&str; 9] =
+        ["format", "trees", "read", "state", "legacy", "write", "corrections", "document", "replay"];
+    const REEXPORTED: [(&str, &str); 5] = [
+        ("Plan", "write"),
+        ("AutomergeDocument", "document"),
+        ("documents::replay", "replay"),
+        ("Additions", "replay"),
+        ("Branch", "replay"),
+    ];
+    check_import_order(FOLDER, PATH, &LAYERS, &REEXPORTED);
+
+    // A group of imports that spans lines would hide a layer from the check above.
+    check(|source, complaints| {
+        if !source.path.starts_with(FOLDER) {
+            return;
+        }
+        for (number, line) in source.code() {
+            if line.ends_with("automerge::{") && line.contains(PATH) {
+                complaints.push(format!("{number}: each import must begin with its layer"));
+            }
+        }
+    });
+}
+
+#[test]
 fn linux_only_calls_stay_in_the_os_modules() {
     const LINUX_ONLY: [&str; 7] =
         ["cfg(target_os", "cfg!(target_os", "os::linux", "\"/proc/", "\"/sys/", "set_tcp_user_timeout", "fadvise"];

@@ -32,7 +32,7 @@ pub(crate) fn unbased_request(chunk: &[u8]) -> Option<Receipt> {
     if requests.of_branch.is_some() { None } else { requests.direct() }
 }
 
-/// The delete whose key this change has recorded.
+/// Finds the delete that a key record belongs to: the first delete among `changes` that its actor has made after it.
 pub(crate) fn delete_after<'a>(
     key_record: &ChangeHeader,
     mut changes: impl Iterator<Item = &'a ChangeHeader>,
@@ -41,7 +41,7 @@ pub(crate) fn delete_after<'a>(
     changes.find(|change| is_later(change) && change.kind == ChangeKind::Delete).map(|delete| delete.hash)
 }
 
-/// The request of a change whose client has named a base.
+/// Reads the receipt of a change that replays an edit with a base. Returns `None` for any other change.
 pub(crate) fn branch_request(chunk: &[u8]) -> Option<Receipt> {
     Requests::read(chunk)?.of_branch
 }

@@ -50,7 +50,7 @@ const CARRIED_PREFIX: &str = "kb1";
 const MERGED_NODES_MAX: usize = 2 * JSON_NODES_MAX;
 const MERGED_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 
-/// A client's branch, whose last change has yet to be replayed.
+/// The changes that a client has made since its base. The document still lacks the replay of the last one.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Branch {

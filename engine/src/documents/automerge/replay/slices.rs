@@ -63,11 +63,11 @@ pub(crate) enum ReplayProgress {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) has_written: bool,
-    /// The fields whose edits cannot be merged.
+    /// The fields with edits that the replay cannot merge. They are listed for an operator.
     pub(crate) listed: BTreeSet<String>,
-    /// The fields whose edits only their author can replay.
+    /// The fields with edits that this server has skipped, because only their author can replay them.
     pub(crate) awaited_fields: BTreeSet<String>,
-    /// The last such change of each actor.
+    /// For each actor, the sequence number of the last change with such an edit.
     pub(crate) awaited: BTreeMap<ActorBytes, u64>,
 }
 

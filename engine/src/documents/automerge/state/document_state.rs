@@ -81,7 +81,7 @@ struct AppliedChange<'a> {
     stamp: &'a Arc<Stamp>,
     /// The id of its first operation.
     first: Id,
-    /// Its valid operations, without those that carried the note.
+    /// The change's valid operations. The operations that encode its note are omitted.
     steps: &'a [Step],
     note: Option<&'a Note>,
     /// Its last increment, if it was applied by its note.

@@ -81,3 +81,50 @@ impl Directory {
         templates::may_see(self, by, template, zone)
     }
 }
+
+#[cfg(test)]
+#[expect(deprecated, reason = "the released methods are under test")]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::spaces::SERVERS;
+    use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
+
+    #[test]
+    fn the_released_methods_read_what_the_directory_has_applied() {
+        let mut directory = Directory::default();
+        assert_eq!((directory.templates().len(), directory.spaces()), (0, &Known::default()));
+
+        directory.apply(TEMPLATES, "1", Some(&json!({"name": "php", "name_at": 1})));
+        directory.apply(TEMPLATES, "2", Some(&json!({"name": "php", "name_at": 2})));
+        directory.apply(TEMPLATE_VARIABLES, "3", Some(&json!({"name": "host"})));
+        assert_eq!(directory.template_name(directory.template("2").unwrap()), "php~2");
+        assert_eq!(directory.variable("3").unwrap().name, "host");
+
+        directory.apply(TEMPLATES, "1", Some(&json!({"name": "php", "name_at": 1, "deleted_at": 3})));
+        assert_eq!(directory.template("1"), None);
+        assert_eq!(directory.spaces().deleted_template("1").unwrap().name, "php");
+    }
+
+    #[test]
+    fn directories_with_the_same_records_are_equal() {
+        let records = [(TEMPLATE_VARIABLES, json!({"name": "host"})), (SERVERS, json!({"platform": "podman"}))];
+        let (mut forwards, mut backwards) = (Directory::default(), Directory::default());
+        for (collection, value) in &records {
+            forwards.apply(collection, "1", Some(value));
+        }
+        assert_ne!(forwards, backwards);
+        assert_ne!(backwards, forwards);
+
+        for (collection, value) in records.iter().rev() {
+            backwards.apply(collection, "1", Some(value));
+        }
+        assert_eq!(forwards, backwards);
+
+        for (collection, _) in &records {
+            forwards.apply(collection, "1", None);
+        }
+        assert_eq!(forwards, Directory::default());
+    }
+}

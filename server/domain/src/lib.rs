@@ -11,7 +11,7 @@
 //! | documents | `collections`, `documents` | the documents of applications |
 //! | operation | `coordinator`, `leaves`, `backup`, `certificates` | shared tasks, and copies of the store |
 //! | spaces | `templates`, `spaces` | development containers, and the templates that describe them |
-//! | assembly | `registry`, `service`, `wiring`, `compat` | lists all kinds, builds the parts, and keeps released names |
+//! | assembly | `registry`, `service`, `wiring`, `compat` | lists all kinds, builds the parts, keeps released names |
 //!
 //! The first four layers are the store, and you can read them without the spaces. They know only the names of the
 //! spaces' collections, their permissions and their quotas. Where the spaces take part in a lower layer's work, that

@@ -152,7 +152,7 @@ async fn show_one(
     if !may_see(&directory, &by, &template, &api.zone) {
         return Err(Refusal::Unknown(Definition::KIND).into());
     }
-    let template = template_index(&directory).definition(template_index(&directory).copy_for(&by, &template));
+    let template = template_index(&directory).definition_for(&by, &template);
     Ok(show(&ReadOnlyPage { shell: shell.watching(&[("watch", "templates")]), template }))
 }
 

@@ -55,8 +55,8 @@ pub const ROLES_MAX: usize = 10_000;
 /// The current users, roles, groups, tokens and shares of this server. It also carries the indexes of higher layers,
 /// which those layers read.
 ///
-/// Lookups take ids, and omit deleted records unless they say otherwise. The `check_*` methods see only what this server
-/// holds, so partitioned servers can each accept records that clash.
+/// Lookups take ids, and omit deleted records unless they say otherwise. The `check_*` methods see only what this
+/// server holds, so partitioned servers can each accept records that clash.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     users: UserIndex,

@@ -96,7 +96,8 @@ impl Conditions {
     /// The report of this start of a space, if it says that a container runs.
     pub(super) fn running_report(&self, space_id: &str, generation: u64) -> Option<Report> {
         let directory = self.store.directory();
-        let report = space_index(&directory).report(space_index(&directory).records().get(space_id)?)?;
+        let known = space_index(&directory);
+        let report = known.report(known.records().get(space_id)?)?;
         (report.generation == generation && report.state == State::Running).then(|| report.clone())
     }
 

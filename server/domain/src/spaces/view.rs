@@ -175,16 +175,15 @@ impl Viewer {
 
     fn view(&self, by: &Caller, directory: &Directory, servers: &Servers, record: &SpaceRecord) -> View {
         let report = space_index(directory).report(record);
-        let template = template_index(directory).get(&record.template_id);
+        let templates = template_index(directory);
+        let template = templates.get(&record.template_id);
         let guests = record.shares.iter().filter(|(_, is_shared)| **is_shared).map(|(id, _)| id);
 
         View {
             shown: status(&self.local, directory, servers, record),
             report: report.filter(|report| report.is_of(record)).cloned(),
             owner: name_of(directory, &record.user_id),
-            template: template
-                .map(|template| template_index(directory).name(template).into_owned())
-                .unwrap_or_default(),
+            template: template.map(|template| templates.name(template).into_owned()).unwrap_or_default(),
             server: servers.name(&record.node_id).to_owned(),
             shares: guests.map(|id| (id.clone(), name_of(directory, id))).collect(),
             may_change: may_change(by, record),

@@ -1,4 +1,4 @@
-//! Decides who may see and use a template.
+//! Decides which callers may see and use a template.
 
 use knot_spaces::templates::Template;
 

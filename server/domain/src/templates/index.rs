@@ -83,6 +83,13 @@ impl TemplateIndex {
         Definition::new(template, rules)
     }
 
+    /// Like [`TemplateIndex::copy_for`], with the template's rules.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn definition_for(&self, by: &Caller, template: &Template) -> Definition {
+        self.definition(self.copy_for(by, template))
+    }
+
     /// The variables of all zones, with their values, including protected ones.
     pub fn variables(&self) -> impl ExactSizeIterator<Item = &TemplateVariable> {
         self.variables.values()
@@ -92,6 +99,10 @@ impl TemplateIndex {
     #[must_use]
     pub fn variable(&self, id: &str) -> Option<&TemplateVariable> {
         self.variables.get(id)
+    }
+
+    pub(super) fn variable_names(&self) -> Vec<String> {
+        self.variables().map(|variable| variable.name.clone()).collect()
     }
 
     /// Takes the current value of a template's record, or `None` if the record is gone.

@@ -9,7 +9,7 @@ use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES, Template, names_in};
 use serde_json::{Value, json};
 
 use super::access::may_see;
-use super::index::template_index;
+use super::index::{TemplateIndex, template_index};
 use crate::accounts::{Caller, Directory, Permission};
 use crate::leaves::wire::Record;
 use crate::leaves::{FeatureRecords, ZONE, record};
@@ -33,24 +33,24 @@ struct EncodedTemplate {
 
 impl FeatureRecords for LeafTemplates {
     fn add_visible(&self, directory: &Directory, caller: &Caller, records: &mut Vec<Arc<Record>>) {
+        let index = template_index(directory);
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.retain(|id, encoded| encoded.is_current(directory, id));
+        cache.retain(|id, encoded| encoded.is_current(index, id));
         let mut used_variables = BTreeSet::new();
-        for template in template_index(directory).templates() {
+        for template in index.templates() {
             if template.is_allowed_in(ZONE) && may_see(directory, caller, template, ZONE) {
-                let encoded = cache.entry(template.id.clone()).or_insert_with(|| encode(directory, template.clone()));
+                let encoded = cache.entry(template.id.clone()).or_insert_with(|| encode(index, template.clone()));
                 records.push(encoded.record_for(caller));
                 used_variables.extend(encoded.variables.iter().cloned());
             }
         }
 
-        add_variables(directory, caller, &used_variables, records);
+        add_variables(index, caller, &used_variables, records);
     }
 }
 
 impl EncodedTemplate {
-    fn is_current(&self, directory: &Directory, id: &str) -> bool {
-        let index = template_index(directory);
+    fn is_current(&self, index: &TemplateIndex, id: &str) -> bool {
         let Some(now) = index.get(id) else { return false };
         *now == self.template && index.name(now) == self.name && index.rules(id) == self.rules
     }
@@ -61,8 +61,8 @@ impl EncodedTemplate {
 }
 
 /// Adds the variables that may leave the cluster, if the caller manages variables or the caller's templates use them.
-fn add_variables(directory: &Directory, caller: &Caller, used: &BTreeSet<String>, records: &mut Vec<Arc<Record>>) {
-    let applying = || template_index(directory).variables().filter(|variable| zones::allows(&variable.zones, ZONE));
+fn add_variables(index: &TemplateIndex, caller: &Caller, used: &BTreeSet<String>, records: &mut Vec<Arc<Record>>) {
+    let applying = || index.variables().filter(|variable| zones::allows(&variable.zones, ZONE));
     // A space must not fall back to the global value that a protected zone variable overrides.
     let overriding = applying().filter(|variable| variable.protected && !variable.zones.is_empty());
     let overridden: BTreeSet<&str> = overriding.map(|variable| variable.name.as_str()).collect();
@@ -76,9 +76,9 @@ fn add_variables(directory: &Directory, caller: &Caller, used: &BTreeSet<String>
     }
 }
 
-fn encode(directory: &Directory, template: Template) -> EncodedTemplate {
-    let named = template_index(directory).named(&template);
-    let rules = template_index(directory).rules(&template.id);
+fn encode(index: &TemplateIndex, template: Template) -> EncodedTemplate {
+    let named = index.named(&template);
+    let rules = index.rules(&template.id);
     let names = [&template.job, &template.volumes].into_iter().flat_map(|text| names_in(text));
     let variables = names.filter_map(|name| name.strip_prefix("var.")).map(str::to_owned).collect();
 

@@ -41,8 +41,7 @@ impl Library {
     /// Validates a template against the variables that exist.
     #[must_use]
     pub fn complaints(&self, definition: &Definition) -> Vec<Complaint> {
-        let names: Vec<String> =
-            template_index(&self.store.directory()).variables().map(|variable| variable.name.clone()).collect();
+        let names = template_index(&self.store.directory()).variable_names();
         definition.check(Some(&names))
     }
 
@@ -165,10 +164,8 @@ impl Library {
         let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageVariables).await?;
 
         let is_new = id.is_none();
-        let old = self
-            .store
-            .find(id, "variable", |directory, id| template_index(directory).variable(id).cloned())?
-            .unwrap_or_default();
+        let old = self.store.find(id, "variable", |directory, id| template_index(directory).variable(id).cloned())?;
+        let old = old.unwrap_or_default();
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let mut variable = TemplateVariable { id, ..change(old.clone())? };
 

@@ -32,7 +32,8 @@ impl Record for Definition {
     const KIND: &'static str = "template";
 
     fn find(directory: &Directory, id: &str) -> Option<Self> {
-        template_index(directory).get(id).map(|template| template_index(directory).definition(template.clone()))
+        let index = template_index(directory);
+        index.get(id).map(|template| index.definition(template.clone()))
     }
 
     fn submitted(fields: &Fields) -> Values {

@@ -151,9 +151,8 @@ async fn list_templates(State(api): State<Shared>, Extension(by): Extension<Call
     // Skip templates deleted while streaming.
     let rows = visible.into_iter().filter_map(move |(_, id)| {
         let directory = api.accounts.directory();
-        template_index(&directory).get(&id).map(|template| {
-            to_object(&template_index(&directory).definition(template_index(&directory).copy_for(&by, template)))
-        })
+        let index = template_index(&directory);
+        index.get(&id).map(|template| to_object(&index.definition_for(&by, template)))
     });
     Ok(list::rows(before, rows, "]}".to_owned()))
 }
@@ -162,9 +161,9 @@ async fn list_templates(State(api): State<Shared>, Extension(by): Extension<Call
 async fn find_visible(api: &Api, by: &Caller, id: &str) -> Result<Definition, ApiError> {
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
-    let template = template_index(&directory).get(id).filter(|template| may_see(&directory, by, template, &api.zone));
-    Ok(template_index(&directory)
-        .definition(template_index(&directory).copy_for(by, template.ok_or(Refusal::Unknown("template"))?)))
+    let index = template_index(&directory);
+    let template = index.get(id).filter(|template| may_see(&directory, by, template, &api.zone));
+    Ok(index.definition_for(by, template.ok_or(Refusal::Unknown("template"))?))
 }
 
 async fn read(

@@ -1,8 +1,8 @@
 //! The system records that a user's leaf may hold. They travel as values: a history may contain former secrets.
 //!
 //! They are the user with roles and groups, the schemas of writable collections, and the [`FeatureRecords`] that the
-//! user may see. Each has a *digest*, a hash of its name and value. The server tells the leaf their sum. If that differs
-//! from its own, the leaf sends its digests, and gets the difference.
+//! user may see. Each has a *digest*, a hash of its name and value. The server tells the leaf their sum. If that
+//! differs from its own, the leaf sends its digests, and gets the difference.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use steps::grants::{User, fill};
-use support::{Client, Server, Setup};
+use support::{Client, Server, Setup, cluster};
 
 const USE_SPACES: u16 = 7;
 const READ_DOCUMENTS: u16 = 1001;
@@ -61,8 +61,8 @@ fn the_counts_leave_out_the_documents_of_the_system() {
     }
 
     // The API still counts the records of ann and of her role.
-    let status = admin.get("/api/status").expect(200).json();
-    assert!(status["scopes"][0]["documents"].as_u64().unwrap() > 3, "{status}");
+    let scopes = cluster::scopes(&admin).unwrap();
+    assert!(scopes["global"]["documents"].as_u64().unwrap() > 3, "{scopes:?}");
 }
 
 #[test]

@@ -149,23 +149,23 @@ fn an_edit_allocates_no_more_in_a_hundred_times_the_document() {
 
 /// How two replicas share a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Workload {
+enum EditPattern {
     OneWriter,
     ConflictElsewhere,
-    TwinCreations,
+    DuplicateCreations,
     ConcurrentFields,
     ConcurrentAppends,
     Counter,
 }
 
-impl Workload {
+impl EditPattern {
     /// Two replicas in sync, before the measured edits.
     fn replicas(self, items: usize) -> [Replica<AutomergeDocument>; 2] {
         let items: Vec<_> = (0..items).map(|id| json!({"id": id, "tags": ["a", "b"], "n": 0})).collect();
         let body = json!({"visits": 0, "items": items});
         let [mut a, mut b] = [1, 2].map(Replica::<AutomergeDocument>::new);
         a.put(body.clone());
-        if self == Self::TwinCreations {
+        if self == Self::DuplicateCreations {
             b.put(body);
         }
         replica::exchange(&mut a, &mut b);
@@ -182,7 +182,7 @@ impl Workload {
     fn edit(self, writer: usize, round: usize) -> Option<Edit> {
         let patch = json!({writer.to_string(): round});
         match self {
-            Self::OneWriter | Self::ConflictElsewhere | Self::TwinCreations => {
+            Self::OneWriter | Self::ConflictElsewhere | Self::DuplicateCreations => {
                 (writer == 0).then_some(Edit::MergePatch(patch))
             }
             Self::ConcurrentFields => Some(Edit::MergePatch(patch)),
@@ -206,7 +206,7 @@ impl Workload {
             for (writer, Replica { doc, actor, .. }) in replicas.iter_mut().enumerate() {
                 let Some(edit) = self.edit(writer, round) else { continue };
                 let chunk = doc.edit(actor, &edit, false, Wall(0)).unwrap().unwrap().chunk;
-                // Not even the first edit after twin creations may copy the array.
+                // Not even the first edit after duplicate creations may copy the array.
                 assert!(chunk.len() <= CHANGE_BYTES_MAX, "{self:?}, round {round}: {} bytes", chunk.len());
                 sent.push((1 - writer, chunk));
             }
@@ -229,12 +229,12 @@ impl Workload {
 
 fn a_merge_allocates_no_more_in_ten_times_the_document() {
     let workloads = [
-        Workload::OneWriter,
-        Workload::ConflictElsewhere,
-        Workload::TwinCreations,
-        Workload::ConcurrentFields,
-        Workload::ConcurrentAppends,
-        Workload::Counter,
+        EditPattern::OneWriter,
+        EditPattern::ConflictElsewhere,
+        EditPattern::DuplicateCreations,
+        EditPattern::ConcurrentFields,
+        EditPattern::ConcurrentAppends,
+        EditPattern::Counter,
     ];
     let bytes = workloads.map(|workload| (workload, workload.median_bytes(200), workload.median_bytes(2_000)));
     assert!(bytes.iter().all(|&(_, small, large)| large < small + small / 4), "{bytes:?}");

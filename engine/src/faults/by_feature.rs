@@ -71,7 +71,7 @@ pub enum PromiseFault {
     LeafHistoryTrimmed,
     /// Replays an increment without its idempotency key.
     ReplayUnkeyed,
-    /// Keeps the elements that two attempts of one request have doubled or revived.
+    /// Keeps the elements that two attempts of one request have duplicated or revived.
     RepeatsKept,
     /// Forgets at a purge which late changes were replayed.
     ReplaysForgotten,

@@ -14,7 +14,7 @@
 //! | [`deadlines`] | the questions of expiry, to the index |
 //! | [`causal`] | causal tokens, to the index and the logs |
 //! | [`values`] | each stored value, past every part that can forbid it |
-//! | [`corrections`] | the edits that remove what a retry has doubled, ahead of the next request |
+//! | [`corrections`] | the edits that remove the duplicates of a retry, ahead of the next request |
 
 mod causal;
 mod changes;

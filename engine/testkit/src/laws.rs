@@ -3,7 +3,7 @@
 //! The model shares no code with the engine. It keeps every operation and what its author had seen, and evaluates each
 //! read from scratch:
 //!
-//! - `requests`, `difference` and `twins` turn a request into operations.
+//! - `requests`, `difference` and `duplicates` turn a request into operations.
 //! - `state` evaluates a set of operations to a tree that holds every concurrent value.
 //! - `matching` checks that a read shows this tree.
 //!
@@ -15,6 +15,7 @@
 pub mod board;
 mod choices;
 mod difference;
+mod duplicates;
 pub mod exhaustive;
 mod holder;
 mod matching;
@@ -22,7 +23,6 @@ mod operations;
 pub mod random;
 mod requests;
 mod state;
-mod twins;
 
 use std::sync::Arc;
 

@@ -10,16 +10,16 @@ use serde_json::json;
 
 use super::convergence::{REPLICAS, Step};
 
-/// A replica with full history, and its compacted twin.
+/// A replica with full history, and its compacted copy.
 #[derive(Clone, Debug)]
-struct Twins {
+struct CompactedPair {
     whole: Replica<AutomergeDocument>,
     log: Log,
     doc: AutomergeDocument,
     compactions: usize,
 }
 
-impl Twins {
+impl CompactedPair {
     fn new(number: u8) -> Self {
         let whole: Replica<AutomergeDocument> = Replica::new(number);
         Self { log: whole.log.clone(), doc: whole.doc.clone(), whole, compactions: 0 }
@@ -95,39 +95,39 @@ fn resumed(cut: &Cut, kept: &Bytes, changes: &[Bytes]) -> AutomergeDocument {
 #[test]
 fn compaction_preserves_behaviour() {
     fn holds(steps: Vec<Step>, lag: usize) -> bool {
-        let mut twins: Vec<_> = (1..).map(Twins::new).take(REPLICAS).collect();
+        let mut pairs: Vec<_> = (1..).map(CompactedPair::new).take(REPLICAS).collect();
         for (number, step) in steps.into_iter().enumerate() {
             let on = match step {
                 Step::Put { on, value } => {
-                    twins[on].edit(&Edit::Put(value));
+                    pairs[on].edit(&Edit::Put(value));
                     on
                 }
                 Step::Merge { on, patch } => {
-                    twins[on].edit(&Edit::MergePatch(patch));
+                    pairs[on].edit(&Edit::MergePatch(patch));
                     on
                 }
                 Step::Increment { on, key, by } => {
                     let pointer = format!("/{}", ["a", "b", "c"][key]);
-                    twins[on].edit(&Edit::Increment { pointer, by: by.into() });
+                    pairs[on].edit(&Edit::Increment { pointer, by: by.into() });
                     on
                 }
                 Step::Delete { on } => {
-                    twins[on].edit(&Edit::Delete);
+                    pairs[on].edit(&Edit::Delete);
                     on
                 }
                 Step::Meet { a, b } => {
-                    let other = twins[b].clone();
-                    twins[a].pull(&other);
-                    let other = twins[a].clone();
-                    twins[b].pull(&other);
-                    twins[b].check();
+                    let other = pairs[b].clone();
+                    pairs[a].pull(&other);
+                    let other = pairs[a].clone();
+                    pairs[b].pull(&other);
+                    pairs[b].check();
                     a
                 }
             };
-            twins[on].check();
+            pairs[on].check();
             if number % 3 == 0 {
-                twins[on].compact(lag % 4, number % 2 == 0);
-                twins[on].check();
+                pairs[on].compact(lag % 4, number % 2 == 0);
+                pairs[on].check();
             }
         }
         true
@@ -137,59 +137,59 @@ fn compaction_preserves_behaviour() {
 
 #[test]
 fn a_document_stays_small_however_often_it_is_edited() {
-    let mut twins = Twins::new(1);
-    let mut other = Twins::new(2);
+    let mut pair = CompactedPair::new(1);
+    let mut other = CompactedPair::new(2);
     for number in 0..600 {
         let edit = match number % 3 {
             0 => Edit::MergePatch(json!({"state": number, "tags": [number, "x"]})),
             1 => Edit::Increment { pointer: "/count".to_owned(), by: 1 },
             _ => Edit::JsonPatch(json!([{"op": "add", "path": "/tags/-", "value": {"id": number}}])),
         };
-        twins.edit(&edit);
+        pair.edit(&edit);
         if number % 50 == 0 {
-            other.pull(&twins);
+            other.pull(&pair);
             other.edit(&Edit::MergePatch(json!({"other": number})));
-            twins.pull(&other);
+            pair.pull(&other);
         }
         if number % 64 == 63 {
-            twins.compact(16, false);
+            pair.compact(16, false);
         }
     }
-    twins.check();
-    assert_eq!(twins.compactions, 9);
-    assert!(twins.doc.weight() * 3 < twins.whole.doc.weight(), "{} {}", twins.doc.weight(), twins.whole.doc.weight());
-    assert!(twins.log.weight() * 3 < twins.whole.log.weight());
+    pair.check();
+    assert_eq!(pair.compactions, 9);
+    assert!(pair.doc.weight() * 3 < pair.whole.doc.weight(), "{} {}", pair.doc.weight(), pair.whole.doc.weight());
+    assert!(pair.log.weight() * 3 < pair.whole.log.weight());
 }
 
 #[test]
 fn a_document_that_several_servers_edit_all_the_time_stays_small() {
-    let mut twins: Vec<_> = (1..).map(Twins::new).take(3).collect();
+    let mut pairs: Vec<_> = (1..).map(CompactedPair::new).take(3).collect();
     let mut in_flight: Vec<Vec<Bytes>> = vec![Vec::new(); 3];
     for round in 0..128 {
         let mut made = Vec::new();
-        for twin in &mut twins {
-            let number = twin.whole.changes.len();
-            twin.edit(&match round % 8 {
+        for pair in &mut pairs {
+            let number = pair.whole.changes.len();
+            pair.edit(&match round % 8 {
                 0 => Edit::MergePatch(json!({"state": number, "tags": [round, "x"]})),
                 1 => Edit::JsonPatch(json!([{"op": "add", "path": "/tags/0", "value": {"id": number}}])),
                 _ => Edit::Increment { pointer: "/count".to_owned(), by: 1 },
             });
-            made.push(twin.whole.changes[number..].to_vec());
+            made.push(pair.whole.changes[number..].to_vec());
         }
         // Changes arrive one round late.
-        for (to, twin) in twins.iter_mut().enumerate() {
+        for (to, pair) in pairs.iter_mut().enumerate() {
             let others = in_flight.iter().enumerate().filter(|(from, _)| *from != to);
-            others.flat_map(|(_, changes)| changes).for_each(|chunk| twin.receive(chunk));
+            others.flat_map(|(_, changes)| changes).for_each(|chunk| pair.receive(chunk));
             if round % 16 == 0 {
-                twin.compact(16, round % 32 == 0);
-                twin.check();
+                pair.compact(16, round % 32 == 0);
+                pair.check();
             }
         }
         in_flight = made;
     }
-    for twin in &twins {
-        assert!(twin.compactions >= 6, "{} compactions", twin.compactions);
-        assert!(twin.log.weight() * 3 < twin.whole.log.weight());
+    for pair in &pairs {
+        assert!(pair.compactions >= 6, "{} compactions", pair.compactions);
+        assert!(pair.log.weight() * 3 < pair.whole.log.weight());
     }
 }
 
@@ -197,7 +197,7 @@ fn a_document_that_several_servers_edit_all_the_time_stays_small() {
 #[test]
 fn a_moved_text_survives_two_snapshots_with_concurrent_changes() {
     let patch = |operation| Edit::JsonPatch(json!([operation]));
-    let [mut a, mut b, mut c] = [1, 2, 3].map(Twins::new);
+    let [mut a, mut b, mut c] = [1, 2, 3].map(CompactedPair::new);
     a.edit(&Edit::Put(json!({"l": ["moved", "stays"]})));
     b.pull(&a);
     a.edit(&patch(json!({"op": "move", "from": "/l/0", "path": "/l/1"})));

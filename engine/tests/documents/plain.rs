@@ -235,7 +235,7 @@ fn lists_of_hundreds_of_elements_merge_as_in_automerge() {
 }
 
 /// Two replicas that have created the same body concurrently, and merged. A later edit has left its arrays uncopied.
-fn twins(body: &Value) -> [Auto; 2] {
+fn created_twice(body: &Value) -> [Auto; 2] {
     let [mut a, mut b] = [1, 2].map(Auto::new);
     a.put(body.clone());
     b.put(body.clone());
@@ -260,11 +260,11 @@ fn snapshot_bytes(mut replica: Auto) -> usize {
 #[test]
 fn a_snapshot_of_twins_loads_in_automerge_and_is_about_twice_as_large() {
     let body = json!({"l": rows(100)});
-    let [twin, _] = twins(&body);
+    let [duplicated, _] = created_twice(&body);
     let mut single = Auto::new(1);
     single.put(body);
 
-    let [single, double] = [single, twin].map(snapshot_bytes);
+    let [single, double] = [single, duplicated].map(snapshot_bytes);
     assert!(double < 3 * single, "{double} bytes against {single}");
 }
 
@@ -291,7 +291,7 @@ fn edit_winning_list(changes: &[Bytes]) -> Bytes {
     let mut plain = Plain::new(9, changes);
     let winner = plain.at(&ROOT, "l");
     let loser = plain.0.get_all(ROOT, "l").unwrap().into_iter().map(|(_, id)| id).find(|id| *id != winner);
-    let Some(ObjId::Id(counter, actor, _)) = loser else { panic!("an edit has copied the twin lists") };
+    let Some(ObjId::Id(counter, actor, _)) = loser else { panic!("an edit has copied the duplicate lists") };
 
     plain.0.put(plain.at(&winner, 0), "n", 1).unwrap();
     plain.0.delete(&winner, 1).unwrap();
@@ -313,7 +313,7 @@ fn edit_winning_list(changes: &[Bytes]) -> Bytes {
 #[test]
 fn an_earlier_release_edits_twin_arrays_that_were_never_copied() {
     for is_concurrent in [false, true] {
-        let [mut a, mut b] = twins(&json!({"l": [{"id": 1, "n": 0}, "removed", "kept"]}));
+        let [mut a, mut b] = created_twice(&json!({"l": [{"id": 1, "n": 0}, "removed", "kept"]}));
         let change = edit_winning_list(&a.changes);
         if is_concurrent {
             b.edit(&Edit::MergePatch(json!({"other": 1})));

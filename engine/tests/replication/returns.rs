@@ -1,7 +1,7 @@
 //! Chosen [histories of returns](knot_testkit::returns): each reads the same after a trim as without one.
 
 pub(super) mod bases;
-mod repetitions;
+mod duplicates;
 
 use knot_testkit::draw::Draw;
 use knot_testkit::returns::{CLUSTER, HISTORIES_PER_CLUSTER, History, Return, Verb, breaches};

@@ -171,11 +171,11 @@ impl Edits {
     }
 
     /// Changes that gave the same value as one that `is_present` selects. Replaying them changes nothing.
-    pub(super) fn equivalent_changes(&self, is_present: impl Fn(&ChangeHash) -> bool) -> Vec<&ChangeHash> {
+    pub(super) fn changes_with_same_value(&self, is_present: impl Fn(&ChangeHash) -> bool) -> Vec<&ChangeHash> {
         let edits = self.children.values().flatten().filter(|child| child.value.is_some() && !child.is_increment);
         let (present, absent): (Vec<&Child>, Vec<&Child>) = edits.partition(|child| is_present(&child.change));
-        let equivalent = absent.into_iter().filter(|child| present.iter().any(|other| other.value == child.value));
-        equivalent.map(|child| &child.change).collect()
+        let same = absent.into_iter().filter(|child| present.iter().any(|other| other.value == child.value));
+        same.map(|child| &child.change).collect()
     }
 
     /// Whether a change left its document without fields.

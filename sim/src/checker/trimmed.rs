@@ -119,8 +119,8 @@ impl<'a> FinalDocument<'a> {
         unplaced: &'a [Unplaced],
     ) -> Self {
         let present = facts.tap.ancestry(heads);
-        let mut overwritten_heads =
-            edits.equivalent_changes(|hash| facts.tap.number_of(hash).is_some_and(|number| present.contains(&number)));
+        let mut overwritten_heads = edits
+            .changes_with_same_value(|hash| facts.tap.number_of(hash).is_some_and(|number| present.contains(&number)));
 
         let mut final_deletes = Vec::new();
         let mut non_deletes = Vec::new();

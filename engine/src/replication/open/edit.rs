@@ -184,9 +184,8 @@ impl<D: Document> Documents<D> {
 
     /// Call after a delete or a key record. Queues a correction if a concurrent change has undone a delete.
     ///
-    /// A correction is an edit that undoes the double effect of a retried request. Like any edit, it beats a concurrent
-    /// delete, and the next correction must then repeat that delete. It cannot wait for a request to load the content,
-    /// because lists and feeds would show the document meanwhile.
+    /// Like any edit, a correction beats a concurrent delete, and the next correction must then repeat that delete. It
+    /// cannot wait for a request to load the content, because lists and feeds would show the document meanwhile.
     pub(crate) fn want_correction_if_revived(&mut self, key: DocKey) {
         let record = self.cache.get(&key).and_then(|open| open.record.as_ref());
         if let Some(id) = record.filter(|record| record.revived).map(|record| record.id.clone()) {

@@ -49,7 +49,7 @@ pub(crate) enum Waiter {
     Unplaced(u64),
     /// Copies the list of [replayed](super::replays) changes out of the content. A causal token may wait for one.
     NoteReplays,
-    /// Undoes the double effect of a request that two servers have each applied, because its client retried.
+    /// Writes a correction, which removes the duplicates of a request that two servers have each applied.
     Correct,
     /// Looks up the replayed actors for a [`Task::Purge`] at this index position.
     Purge(u64),

@@ -196,7 +196,7 @@ impl<D: Document> Replica<D> {
         }
         let mut edited = self.make_edit(input, now, stats)?;
 
-        // With a base, a repeat would edit the same version, and so have no effect either.
+        // With a base, a retry would edit the same version, and so have no effect either.
         let could_undo_later_write = !edited.changed && input.by.base.is_none() && !input.edit.is_empty();
         if could_undo_later_write && let Some(etag) = self.record_key(input, self.modified(&input.key), now, stats)? {
             edited.etag = etag;

@@ -1,7 +1,7 @@
 //! Writes a document's [corrections](Correction) before a request sees it.
 //!
 //! A client that retries a request on a second server can have it applied twice, so that an appended element shows
-//! twice after the merge. A *correction* is an ordinary edit that removes the duplicate. It can also repeat a delete
+//! twice after the merge. A correction is an ordinary edit that removes the duplicate. It can also repeat a delete
 //! that such an edit has undone.
 
 use super::Replica;

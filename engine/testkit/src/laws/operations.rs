@@ -48,7 +48,7 @@ pub(super) struct Operation {
     /// Concurrent insertions with equal sources are one element.
     pub(super) source: Option<Source>,
     /// The insertions that are one element with this one, as far as the model had recorded them before it.
-    pub(super) twins: Vec<Id>,
+    pub(super) duplicates: Vec<Id>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

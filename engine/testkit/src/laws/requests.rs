@@ -8,9 +8,9 @@
 //! document. To *dismiss* a loser is to overwrite only that value, which resolves its conflict.
 //!
 //! A register's `lost` values appear in conflicts but cannot win, such as a removed object with a concurrent edit
-//! inside. The model ignores a *void* operation. *Twins* are concurrent insertions that count as one element, because
-//! they have the same `Source`. Where the specification allows two outcomes, `choices.either()` picks one, and a later
-//! run of the model tries the other.
+//! inside. The model ignores a *void* operation. *Duplicates* are concurrent insertions that count as one element,
+//! because they have the same `Source`. Where the specification allows two outcomes, `choices.either()` picks one, and
+//! a later run of the model tries the other.
 
 use knot_engine::documents::Edit;
 use serde_json::{Map, Value, json};
@@ -231,10 +231,10 @@ impl Writer<'_> {
     /// Records a new element. The caller fixes the order of its position among the others.
     pub(super) fn insert(&mut self, array: &Node, value: &Value, source: Option<Source>) -> (Key, Position) {
         let id = self.operations.len();
-        let twins = source.as_ref().map(|source| self.twins(array, source)).unwrap_or_default();
+        let duplicates = source.as_ref().map(|source| self.duplicates(array, source)).unwrap_or_default();
         let key = Key::Inserted(id);
         let insertion = self.operation(&Register::empty(&array.sets, key.clone()), Action::Set(value.clone()));
-        self.create(Operation { position: Some(Position::Of(id)), source, twins, ..insertion }, value);
+        self.create(Operation { position: Some(Position::Of(id)), source, duplicates, ..insertion }, value);
 
         // Inserting a removed element again resolves its conflict.
         let removed = array.registers.iter().filter(|element| !element.is_shown());
@@ -386,7 +386,7 @@ impl Writer<'_> {
             overwrites: Vec::new(),
             position: None,
             source: None,
-            twins: Vec::new(),
+            duplicates: Vec::new(),
         }
     }
 }

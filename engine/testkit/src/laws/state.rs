@@ -7,8 +7,8 @@
 //! dead, and its overwriter, write 1, did not see write 2. The register `a` therefore has no `values`, and the object
 //! in `lost`.
 //!
-//! Here a `set` is the id of an operation that sets a value, and *twins* are concurrent insertions that count as one
-//! element. Where `docs/merging.md` allows several outcomes, [`Choices`] picks one; the model tries the others if a
+//! Here a `set` is the id of an operation that sets a value, and *duplicates* are concurrent insertions that count as
+//! one element. Where `docs/merging.md` allows several outcomes, [`Choices`] picks one; the model tries the others if a
 //! read disagrees.
 //!
 //! Concurrent values can *merge* into one, as two objects in one field do. An edit of the result is `within` all of
@@ -210,7 +210,7 @@ impl Evaluator<'_> {
                 by_key.entry(self.operations[id].key.clone()).or_default().push(id);
             }
         }
-        self.unite_twins(&mut by_key);
+        self.unite_duplicates(&mut by_key);
 
         let start = sets.iter().find_map(|set| self.operations.value(*set));
         let content = match (start, increments) {
@@ -237,14 +237,17 @@ impl Evaluator<'_> {
         Node { sets, content, registers, is_overwritten }
     }
 
-    /// Twins are one element where both insertions have arrived. Of twins that follow each other, the latest counts.
-    fn unite_twins(&self, by_key: &mut BTreeMap<Key, Vec<Id>>) {
+    /// Duplicates are one element where both insertions have arrived. Of duplicates that follow each other, the latest
+    /// counts.
+    fn unite_duplicates(&self, by_key: &mut BTreeMap<Key, Vec<Id>>) {
         let all: Vec<Id> = by_key.values().flatten().copied().collect();
         for id in &all {
-            let twins = || self.operations[*id].twins.iter().filter(|twin| all.contains(twin));
-            for twin in twins().filter(|twin| !twins().any(|later| self.operations.saw(*later, **twin))) {
+            let duplicates = || self.operations[*id].duplicates.iter().filter(|duplicate| all.contains(duplicate));
+            for duplicate in
+                duplicates().filter(|duplicate| !duplicates().any(|later| self.operations.saw(*later, **duplicate)))
+            {
                 let key_of = |id: &Id| by_key.iter().find(|(_, ids)| ids.contains(id)).map(|(key, _)| key.clone());
-                let (Some(one), Some(other)) = (key_of(id), key_of(twin)) else { continue };
+                let (Some(one), Some(other)) = (key_of(id), key_of(duplicate)) else { continue };
                 let mut ids = by_key.remove((&one).min(&other)).unwrap_or_default();
                 let united = by_key.entry(one.max(other)).or_default();
                 united.append(&mut ids);

@@ -94,7 +94,7 @@ impl Reading {
         // so a replay may keep the element.
         let has_removal = !history.nodes_with(&[Verb::RemoveFirst, Verb::ReplaceFirst]).is_empty();
         if has_removal && history.nodes_with(&[Verb::PutOnce]).len() > 1 && merged.count_of_first() == 0 {
-            ensure(self.count_of_first() <= 1, "an element is doubled")?;
+            ensure(self.count_of_first() <= 1, "an element is duplicated")?;
             return self.without_first().check_values(merged, history);
         }
 

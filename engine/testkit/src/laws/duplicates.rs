@@ -1,6 +1,6 @@
 //! Finds the concurrent insertions that are one element with a new insertion.
 //!
-//! Such insertions are *twins*. For example, two replicas each PUT an array with the same value appended.
+//! Such insertions are *duplicates*. For example, two replicas each PUT an array with the same value appended.
 //!
 //! An insertion's [`Source`] is its value and left neighbour, or the path from which it was moved. Two sources are
 //! *alike* if they are equal, except that they may name different insertions whose own sources are alike. So if both
@@ -17,25 +17,25 @@ use super::requests::Writer;
 use super::state::Node;
 
 impl Writer<'_> {
-    /// Chooses the twins of an insertion from `source` into `array`.
-    pub(super) fn twins(&mut self, array: &Node, source: &Source) -> Vec<Id> {
+    /// Chooses the duplicates of an insertion from `source` into `array`.
+    pub(super) fn duplicates(&mut self, array: &Node, source: &Source) -> Vec<Id> {
         let operations = &*self.operations;
         let candidates: Vec<Id> =
-            (0..operations.len()).rev().filter(|id| self.may_be_twin(*id, array, source)).collect();
+            (0..operations.len()).rev().filter(|id| self.may_be_duplicate(*id, array, source)).collect();
 
         // Insertions that a replica held side by side are different elements, and only one of them can be meant.
         let mut options: Vec<Vec<Id>> =
             candidates.iter().map(|first| operations.compatible_group(*first, &candidates)).collect();
         options.dedup();
 
-        // A twin is mandatory if both insertions follow the same element, or both moved into the same array. If those
-        // are merely alike, the insertion may also have no twin.
+        // A duplicate is mandatory if both insertions follow the same element, or both moved into the same array. If
+        // those are merely alike, the insertion may also have no duplicate.
         let is_mandatory = |id: &Id| match (source, &operations[*id].source) {
             (Source::Moved(..), _) => operations[*id].within == array.sets,
             (
                 Source::Difference(_, Some(Key::Inserted(one))),
                 Some(Source::Difference(_, Some(Key::Inserted(other)))),
-            ) => one == other || operations.are_twins(*one, *other),
+            ) => one == other || operations.are_duplicates(*one, *other),
             (Source::Difference(..), _) => true,
         };
         if !candidates.iter().any(is_mandatory) {
@@ -45,14 +45,15 @@ impl Writer<'_> {
         // A value that is put back where it was removed may be that element again.
         let removed: Vec<Id> = (0..operations.len()).filter(|id| self.is_put_back(*id, array, source)).collect();
         if !removed.is_empty() {
-            let with_removed: Vec<Vec<Id>> = options.iter().map(|twins| [&removed[..], twins].concat()).collect();
+            let with_removed: Vec<Vec<Id>> =
+                options.iter().map(|duplicates| [&removed[..], duplicates].concat()).collect();
             options.extend(with_removed);
         }
         options.swap_remove(self.choices.index(options.len()))
     }
 
     /// Whether operation `id` concurrently inserted a like element into a like array.
-    fn may_be_twin(&self, id: Id, array: &Node, source: &Source) -> bool {
+    fn may_be_duplicate(&self, id: Id, array: &Node, source: &Source) -> bool {
         let write = self.operations[id].write;
         write != self.write && !self.has_seen(write) && self.is_like_insertion(id, array, source)
     }
@@ -83,8 +84,8 @@ impl Writer<'_> {
             return false;
         }
 
-        // It must not be the twin of an element that the array already shows.
-        !array.shown().flat_map(|element| &element.sets).any(|set| operations.are_twins(*set, id))
+        // It must not be the duplicate of an element that the array already shows.
+        !array.shown().flat_map(|element| &element.sets).any(|set| operations.are_duplicates(*set, id))
     }
 }
 
@@ -101,8 +102,8 @@ impl Operations {
         group
     }
 
-    fn are_twins(&self, one: Id, other: Id) -> bool {
-        self[one].twins.contains(&other) || self[other].twins.contains(&one)
+    fn are_duplicates(&self, one: Id, other: Id) -> bool {
+        self[one].duplicates.contains(&other) || self[other].duplicates.contains(&one)
     }
 
     /// Whether the author of `later` had seen `earlier`, and nothing that overwrites it.

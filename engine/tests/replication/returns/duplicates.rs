@@ -1,7 +1,7 @@
-//! What a client removes with a base stays removed, even if the retry of a PUT has repeated it.
+//! What a client removes with a base stays removed, even if the retry of a PUT has duplicated it.
 //!
-//! Two partitioned servers take one PUT, and a client reads one of them. Its edit arrives after the servers have synced.
-//! In the oracle, that server takes the edit during the partition.
+//! Two partitioned servers take one PUT, and a client reads one of them. Its edit arrives after the servers have
+//! synced. In the oracle, that server takes the edit during the partition.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const MANY_CHANGES: u32 = 140;
 fn a_removal_or_a_replacement_reaches_every_repetition() {
     let body = json!({"list": ["a", "b", {"id": "c"}]});
 
-    // What the two servers hold before the PUT. Its elements unite or are doubled, depending on their neighbours.
+    // What the two servers hold before the PUT. Its elements unite or are duplicated, depending on their neighbours.
     let starts = [
         [json!({}), json!({})],
         [json!({"list": ["a"]}), json!({"list": ["a"]})],
@@ -103,7 +103,8 @@ fn list_after_edit_with_base(
     cluster.read(0, &id).unwrap()["list"].take()
 }
 
-/// The first server has edited what the second holds. Returns their versions after the PUT, and leaves them partitioned.
+/// The first server has edited what the second holds. Returns their versions after the PUT, and leaves them
+/// partitioned.
 fn put_twice([first, second]: &[Value; 2], body: &Value) -> (Cluster, DocumentId, [Etag; 2]) {
     let mut cluster = Cluster::keeping(2, DAY);
     let id = named("list");

@@ -7,14 +7,17 @@
 //!
 //! | Stage | The node | Decided by |
 //! |---|---|---|
-//! | `FirstSync` | is new and fetches its peers' data, or is a restored member that has not met its cluster | [`joining`](super::joining) |
+//! | `FirstSync` | is new and fetches its peers' data, or is a restored member that has not met its cluster | [`joining`] |
 //! | `Joining` | is new, and has not met most of its seeds | the same |
-//! | `Returning` | has restarted, and waits to sync with a majority | [`returning`](super::returning) |
+//! | `Returning` | has restarted, and waits to sync with a majority | [`returning`] |
 //! | `Serving` | has synced, or has given up waiting | |
 //!
 //! In every stage, it can have a [`Gap`] for each member whose writes it may lack.
 //!
 //! A leaf has no members. It is complete while it keeps up with a complete server, and otherwise cannot tell.
+
+pub(super) mod joining;
+pub(super) mod returning;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -155,7 +158,7 @@ impl<D: Document> Engine<D> {
     #[must_use]
     #[inline(never)]
     pub fn completeness(&self, scope: &Scope, now: Instant) -> Completeness {
-        let scope = &self.scopes[scope_index(scope)];
+        let scope = &self.local.scopes[scope_index(scope)];
         let mut gaps = self.gaps(scope, now);
         if let Some(restored) = self.followed_server() {
             // This node waits for the cluster of that server. The live members know no more of it than this node.
@@ -166,7 +169,7 @@ impl<D: Document> Engine<D> {
         let is_held = |member: Member| member.status == Status::Alive && self.holds_last_report(&member, scope);
         let holds_last_reports = self.expected_peers_of(scope).all(is_held);
 
-        let keeps_up = self.leaf_complete_until.is_some_and(|until| now <= until);
+        let keeps_up = self.leaf.keeps_up(now);
         let is_detached_leaf = *scope == Scope::Global && self.replica.is_leaf() && !keeps_up;
         Completeness {
             stage: self.stage(now),
@@ -204,7 +207,7 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     #[must_use]
     pub fn is_unconfirmed(&self, now: Instant) -> bool {
-        self.scopes.iter().any(|scope| self.completeness(scope, now).is_unknown())
+        self.local.scopes.iter().any(|scope| self.completeness(scope, now).is_unknown())
     }
 
     /// Whether a backup may lack documents that the cluster holds.
@@ -217,7 +220,7 @@ impl<D: Document> Engine<D> {
         }
 
         // A backup reports lost commits as damage, and saves the documents that are intact.
-        let mut undamaged = self.scopes.iter().filter(|scope| !self.replica.has_lost_commits(scope));
+        let mut undamaged = self.local.scopes.iter().filter(|scope| !self.replica.has_lost_commits(scope));
         undamaged.any(|scope| self.completeness(scope, now).is_behind())
     }
 
@@ -252,7 +255,7 @@ impl<D: Document> Engine<D> {
         }
 
         let mut given_up = Vec::new();
-        for (scope, gaps) in self.scopes.iter().zip(self.counting.give_up(peers)) {
+        for (scope, gaps) in self.local.scopes.iter().zip(self.counting.give_up(peers)) {
             let missing = sum_by_member(&gaps, self.membership.wall(now));
             if !missing.is_empty() {
                 given_up.push((scope.clone(), missing));
@@ -270,7 +273,7 @@ impl<D: Document> Engine<D> {
         let record = self.membership.expected_record(member)?;
 
         // This node can count its own documents, and hands them over if its zone has another server.
-        let may_have_only_copy = if *member == self.node {
+        let may_have_only_copy = if *member == self.local.node {
             self.documents_only_here().is_some_and(|documents| documents > 0)
         } else {
             self.is_last_of_zone(record)
@@ -355,7 +358,7 @@ impl<D: Document> Engine<D> {
 
     /// The other live members of a zone.
     pub(super) fn live_peers_in<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = NodeId> + 'a {
-        let whole_ring = Span { from: self.node, to: self.node };
+        let whole_ring = Span { from: self.local.node, to: self.local.node };
         self.membership.live_in_span(&whole_ring, zone)
     }
 
@@ -392,8 +395,8 @@ impl<D: Document> Engine<D> {
     /// Whether a live server of the zone, other than `except`, is known to lack none of its writes.
     fn is_zone_held(&self, zone: &str, except: &NodeId) -> bool {
         let is_held_here = zone == self.config.zone
-            && *except != self.node
-            && self.counting.gaps_to_ended_runs(self.peers(), &self.scopes[ZONE_SCOPE]).is_empty();
+            && *except != self.local.node
+            && self.counting.gaps_to_ended_runs(self.peers(), &self.local.scopes[ZONE_SCOPE]).is_empty();
         is_held_here || self.live_peers_in(zone).any(|node| node != *except && self.is_known_to_hold_zone(node))
     }
 
@@ -405,7 +408,7 @@ impl<D: Document> Engine<D> {
     /// count.
     fn gaps_to(&self, member: &NodeId, now: Instant) -> Vec<Gap> {
         let mut gaps = Vec::new();
-        for scope in &self.scopes {
+        for scope in &self.local.scopes {
             let ended = self.counting.gaps_to_ended_runs(self.peers(), scope);
             let (mut in_scope, others): (Vec<_>, Vec<_>) = ended.into_iter().partition(|gap| gap.member == *member);
             if in_scope.is_empty() {
@@ -442,7 +445,7 @@ impl<D: Document> Engine<D> {
 
     /// The other members in the table that replicate the scope, unless they are retired.
     fn expected_peers_of(&self, scope: &Scope) -> impl Iterator<Item = Member> {
-        let peers = self.membership.members().filter(|member| member.record.node != self.node);
+        let peers = self.membership.members().filter(|member| member.record.node != self.local.node);
         peers.filter(|member| member.is_expected() && scope.is_held_in(&member.record.zone))
     }
 }

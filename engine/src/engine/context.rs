@@ -45,9 +45,9 @@ macro_rules! context {
         $crate::engine::context::Context {
             config: &$engine.config,
             faults: $engine.faults,
-            node: $engine.node,
-            scopes: &$engine.scopes,
-            has_left: $engine.left,
+            node: $engine.local.node,
+            scopes: &$engine.local.scopes,
+            has_left: $engine.lifecycle.has_left(),
             membership: &$engine.membership,
             replica: &mut $engine.replica,
             sessions: &mut $engine.sessions,
@@ -144,16 +144,23 @@ pub(super) fn shared_scopes<'a>(
     })
 }
 
-/// Numbers that must be unique across protocols.
+/// Numbers that must be unique across the parts.
 #[derive(Debug, Default)]
 pub(super) struct IdCounters {
     /// The number of the last push.
     seq: u64,
     /// The number of the last delivery or search that the replica was given.
     ticket: u64,
+    /// The number of the last edit or read.
+    request: u64,
 }
 
 impl IdCounters {
+    pub(super) fn next_request(&mut self) -> u64 {
+        self.request += 1;
+        self.request
+    }
+
     pub(super) fn next_seq(&mut self) -> u64 {
         self.seq += 1;
         self.seq

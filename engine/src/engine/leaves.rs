@@ -15,12 +15,32 @@ use crate::replication::Ticket;
 use crate::time::Instant;
 use crate::transfer::{StoredDocument, Transfer, Unsent};
 
-/// The transfers that the driver has started with [`Engine::transfer`].
+/// What the engine keeps for the leaf protocol, which its driver runs. Only the transfers concern a server.
 #[derive(Debug, Default)]
-pub(super) struct Transfers {
-    pub(super) pending: BTreeSet<Ticket>,
+pub(super) struct LeafState {
+    /// The transfers that the driver has started with [`Engine::transfer`].
+    pending: BTreeSet<Ticket>,
     /// The number of each finished transfer, and whether all of it is durable.
-    pub(super) done: VecDeque<(u64, bool)>,
+    done: VecDeque<(u64, bool)>,
+    /// On a leaf: until when it is complete without further news from its server.
+    complete_until: Option<Instant>,
+}
+
+impl LeafState {
+    /// Whether the ticket belongs to a transfer.
+    pub(super) fn awaits(&self, ticket: Ticket) -> bool {
+        self.pending.contains(&ticket)
+    }
+
+    pub(super) fn handle_delivered(&mut self, ticket: Ticket, is_durable: bool) {
+        self.pending.remove(&ticket);
+        self.done.push_back((ticket.0, is_durable));
+    }
+
+    /// Whether this node is a leaf that keeps up with a complete server.
+    pub(super) fn keeps_up(&self, now: Instant) -> bool {
+        self.complete_until.is_some_and(|until| now <= until)
+    }
 }
 
 impl<D: Document> Engine<D> {
@@ -50,13 +70,13 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     pub fn note_uplink(&mut self, is_online: bool, now: Instant) {
         self.run_expiry(super::expiry::InEvent::UplinkChanged(is_online), now);
-        self.leaf_complete_until = None;
+        self.leaf.complete_until = None;
     }
 
     /// On a leaf: reports until when it is [complete](Engine::completeness), unless its session ends first.
     #[doc(hidden)]
     pub const fn note_complete_until(&mut self, until: Option<Instant>) {
-        self.leaf_complete_until = until;
+        self.leaf.complete_until = until;
     }
 
     /// The document's durable state, which can be read on another thread. It has no heads if the document is unknown.
@@ -82,7 +102,7 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn transfer(&mut self, document: DocumentId, transfer: Transfer, now: Instant) -> u64 {
         let ticket = self.ids.next_ticket();
-        let is_new = self.transfers.pending.insert(ticket);
+        let is_new = self.leaf.pending.insert(ticket);
         assert!(is_new, "each transfer has its own ticket");
         self.replica.transfer(ticket, document, transfer, now, &mut self.stats);
         self.settle(now);
@@ -91,7 +111,7 @@ impl<D: Document> Engine<D> {
 
     /// The part of [`Engine::poll`] that returns a finished transfer, and whether all of it is durable.
     pub fn poll_transfer(&mut self) -> Option<(u64, bool)> {
-        self.transfers.done.pop_front()
+        self.leaf.done.pop_front()
     }
 
     /// The documents in which this leaf has changes that the cluster has not confirmed.
@@ -108,7 +128,7 @@ impl<D: Document> Engine<D> {
 
     /// On a leaf: reports that it has fetched all that the cluster has of `documents`.
     ///
-    /// Two things wait for that: the healing of a damaged document, and the replay that *places* its
+    /// Two things wait for that: the healing of a damaged document, and the replay that places its
     /// [unplaced](Engine::unplaced) edits on the cluster's history.
     #[inline(never)]
     pub fn place(&mut self, documents: &BTreeSet<DocumentId>, now: Instant) {

@@ -38,6 +38,7 @@
 mod announce;
 mod deferral;
 mod hints;
+mod interface;
 mod peer;
 mod pull;
 mod pulls;

@@ -39,27 +39,30 @@
 //! | [`Witnesses`] | knows the peers that can confirm doubtful documents |
 
 mod diverged;
+mod handover;
+mod interface;
 mod purges;
 mod send;
 mod tree;
 mod trees;
+mod witnesses;
 
 pub(super) use self::trees::has_losses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use self::handover::Handover;
 use self::purges::{Purges, compare_purged};
 use self::send::{PeerSession, send_history};
 use self::tree::LISTS_AFTER;
 use self::trees::Trees;
+use self::witnesses::Witnesses;
 use super::context::{Context, ZONE_SCOPE, scope_index};
 use super::counting::Outlook;
-use super::handover::Handover;
 use super::releases;
 use super::repair::{self, FullSync, Repair};
 use super::sessions::Sessions;
-use super::witnesses::Witnesses;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};

@@ -5,8 +5,8 @@
 //! `OutEvent`s for other protocols, which the `run_*` methods deliver immediately. Push, retention and expiry build on
 //! repair and borrow it.
 //!
-//! The replica queues [`Effect`]s, and membership queues [`Action`]s. [`Engine::settle`] routes both at the end of each
-//! call into the engine.
+//! The replica queues [`Effect`]s, and membership queues [`Action`]s. [`Engine::settle`] passes both to this module at
+//! the end of each call into the engine.
 
 use bytes::Bytes;
 
@@ -15,12 +15,11 @@ use super::expiry::Expirer;
 use super::push::OwedAck;
 use super::{EVICTED, Engine, broadcast, circuits, counting, expiry, push, releases, repair, retention};
 use crate::api::{Event, MemberChange, Output, Summary};
-use crate::config::{MEMBERS_SAVE, MEMBERS_SAVED_AT_ONCE};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::identity::{NodeId, SessionId};
 use crate::membership::{Action, Closed, Message, Via};
-use crate::replication::{DurableEdit, Effect, Origin, Outgoing, Ticket};
+use crate::replication::{DurableEdit, Effect, Origin, Ticket};
 use crate::sometimes;
 use crate::time::Instant;
 use crate::wire::counts::{Counts, WriteNumber};
@@ -64,7 +63,7 @@ impl<D: Document> Engine<D> {
         self.route_repair_events(now);
     }
 
-    fn route_counting_events(&mut self, now: Instant) {
+    pub(super) fn route_counting_events(&mut self, now: Instant) {
         while let Some(event) = self.counting.poll_event() {
             match event {
                 counting::OutEvent::Datagram { to, body } => self.send_sealed(to, &body),
@@ -100,62 +99,6 @@ impl<D: Document> Engine<D> {
                 }
                 repair::OutEvent::Connect(peer) => self.membership.call(peer, now),
             }
-        }
-    }
-
-    /// Ends each call into the engine: routes what the call has caused, and lets the protocols react to the new state.
-    pub(super) fn settle(&mut self, now: Instant) {
-        self.route_until_idle(now);
-
-        self.retainer.settle(&mut context!(self), now);
-        if self.started {
-            self.counting.settle(&mut context!(self), &self.repair, now);
-            self.route_counting_events(now);
-            self.expirer.settle(&mut context!(self), now);
-            self.joining.settle(&mut context!(self), &self.repair, &self.counting, now);
-            self.returning.settle(&context!(self), &self.repair, &self.counting, now);
-        }
-
-        self.copy_membership_stats();
-        self.schedule_members_save(now);
-    }
-
-    /// Routes the events of the replica and of membership until both are idle. The replica's go first.
-    fn route_until_idle(&mut self, now: Instant) {
-        loop {
-            if let Some(outgoing) = self.replica.poll_outgoing() {
-                match outgoing {
-                    Outgoing::Effect(effect) => self.on_effect(effect, now),
-                    Outgoing::Job(job) => self.outputs.push_back(Output::Verify(job)),
-                }
-            } else if self.started
-                && let Some(action) = self.membership.poll_action()
-            {
-                self.on_action(action, now);
-            } else if let Some(ended) = self.membership.poll_ended_run() {
-                self.run_counting(counting::InEvent::RunEnded(&ended), now);
-            } else {
-                break;
-            }
-        }
-    }
-
-    fn copy_membership_stats(&mut self) {
-        let membership = self.membership.stats();
-        self.stats.suspicions = membership.suspicions;
-        self.stats.refutations = membership.refutations;
-        self.stats.dropped_so_far("membership message beyond a limit", membership.invalid);
-        self.stats.dropped_so_far("claim that its subject disowns", membership.disowned);
-        self.stats.dropped_so_far("member without room", membership.table_full);
-        self.stats.dropped_so_far("membership action without room", membership.actions_dropped);
-    }
-
-    /// The member table is written whole, so a larger one is saved less often.
-    fn schedule_members_save(&mut self, now: Instant) {
-        planted!(self.faults, MembersUnsaved, return);
-        if self.started && self.save_members_at.is_none() && self.membership.take_dirty() {
-            let intervals = u32::try_from(self.membership.known() / MEMBERS_SAVED_AT_ONCE).unwrap_or(u32::MAX);
-            self.save_members_at = Some(now + MEMBERS_SAVE * intervals.max(1));
         }
     }
 
@@ -329,8 +272,8 @@ impl<D: Document> Engine<D> {
             self.run_counting(counting::InEvent::Delivered { ticket, complete }, now);
         }
 
-        if self.transfers.pending.remove(&ticket) {
-            self.transfers.done.push_back((ticket.0, complete));
+        if self.leaf.awaits(ticket) {
+            self.leaf.handle_delivered(ticket, complete);
         } else if self.push.awaits(ticket) {
             self.run_push(push::InEvent::Delivered { ticket, complete }, now);
         } else if !is_numbered_push {
@@ -338,7 +281,7 @@ impl<D: Document> Engine<D> {
         }
     }
 
-    fn on_effect(&mut self, effect: Effect, now: Instant) {
+    pub(super) fn on_effect(&mut self, effect: Effect, now: Instant) {
         match effect {
             Effect::Load { load, query } => self.outputs.push_back(Output::Load { load, query }),
             Effect::Event(Event::Edited(id, outcome)) if Expirer::owns(id) => {
@@ -349,8 +292,8 @@ impl<D: Document> Engine<D> {
 
             Effect::Started => self.on_started(now),
             // Fatal during startup. Later, the next save retries it.
-            Effect::NodeRefused if !self.started => self.emit(Event::StorageFailed),
-            Effect::NodeRefused => self.is_record_unsaved = true,
+            Effect::NodeRefused if !self.lifecycle.has_started() => self.emit(Event::StorageFailed),
+            Effect::NodeRefused => self.member_saves.handle_refused_node_record(),
 
             Effect::Received(counts) => self.run_counting(counting::InEvent::Received(counts), now),
             Effect::Durable { authored, mut edits } => {
@@ -404,20 +347,7 @@ impl<D: Document> Engine<D> {
         self.apply_eviction(&current, now);
     }
 
-    /// The start count is durable, so the node may now talk to its peers.
-    fn on_started(&mut self, now: Instant) {
-        if self.started {
-            return;
-        }
-
-        self.started = true;
-        self.run_retention(retention::InEvent::RefreshMembers, now);
-        self.run_repair(repair::InEvent::Started, now);
-        let seeds = std::mem::take(&mut self.seeds);
-        self.membership.join(seeds, now);
-    }
-
-    fn on_action(&mut self, action: Action, now: Instant) {
+    pub(super) fn on_action(&mut self, action: Action, now: Instant) {
         match action {
             Action::Send { to, via, message } => self.send_membership(to, via, message, now),
             Action::Connect { address, peer } => self.connect(address, peer, now),
@@ -441,18 +371,12 @@ impl<D: Document> Engine<D> {
 
             // This node has raised its incarnation. The start count is part of that, and must survive a restart.
             Action::Refuted { incarnation } => {
-                if incarnation.starts > self.record.starts {
-                    self.record.starts = incarnation.starts;
-                    self.replica.save_node(&self.record);
+                if incarnation.starts > self.local.record.starts {
+                    self.local.record.starts = incarnation.starts;
+                    self.replica.save_node(&self.local.record);
                 }
             }
-            // This node has yielded to another process with the same id.
-            Action::Fenced { .. } => {
-                self.left = true;
-                self.emit(Event::Fenced);
-                planted!(self.faults, FencedTakesEdits, return);
-                self.replica.close();
-            }
+            Action::Fenced { .. } => self.on_fenced(),
             Action::LeftDone => self.emit(Event::LeaveDone),
         }
     }
@@ -465,7 +389,7 @@ impl<D: Document> Engine<D> {
 
         // Some damaged documents are unreadable until they are healed. The next stability round would refresh the
         // members too, but these documents should not wait for it.
-        if self.started && self.replica.hides_documents() {
+        if self.lifecycle.has_started() && self.replica.hides_documents() {
             self.run_retention(retention::InEvent::RefreshMembers, now);
         }
     }

@@ -20,6 +20,7 @@
 //! In a partial mesh, a node closes the idle sessions to members that are not its neighbours.
 
 mod table;
+mod zone_traffic;
 
 pub(super) use self::table::Sessions;
 
@@ -29,7 +30,7 @@ use self::table::SessionEntry;
 use super::context::context;
 use super::releases::Abilities;
 use super::{Engine, broadcast, circuits, counting, repair, retention};
-use crate::api::{Event, Output};
+use crate::api::{Event, Output, ZoneBytes};
 use crate::documents::Document;
 use crate::faults::planted;
 use crate::identity::{Address, ClusterId, NodeId, PeerIdentity, SessionId};
@@ -57,6 +58,32 @@ struct CollisionRank {
 }
 
 impl<D: Document> Engine<D> {
+    /// The number of connected peers.
+    #[must_use]
+    pub fn streams(&self) -> usize {
+        self.sessions.peers().count()
+    }
+
+    /// The active session to `peer`.
+    #[must_use]
+    pub fn stream_to(&self, peer: NodeId) -> Option<SessionId> {
+        self.sessions.of(peer)
+    }
+
+    /// Whether `peer` is connected without a circuit.
+    #[must_use]
+    pub fn is_direct_to(&self, peer: NodeId) -> bool {
+        self.sessions.of(peer).is_some_and(|session| self.sessions.is_direct(session))
+    }
+
+    /// The traffic with each zone, including this node's own. Datagrams are not counted.
+    #[must_use]
+    pub fn bytes_by_zone(&self) -> Vec<ZoneBytes> {
+        let mut traffic = self.sessions.ended_traffic.clone();
+        traffic.add(&self.membership, self.sessions.traffic());
+        traffic.into_list()
+    }
+
     /// Reports that direct sessions to the member `peer` connect but carry no data.
     ///
     /// The engine looks for a circuit to stand by, which takes over when the direct session ends or the peer calls
@@ -69,7 +96,7 @@ impl<D: Document> Engine<D> {
         self.sessions.avoided.insert(peer);
 
         // A younger direct session would win against the circuit as a simultaneous one.
-        let age_min = COLLISION_PERIOD + if self.node < peer { Duration::ZERO } else { HIGHER_ID_CIRCUIT_DELAY };
+        let age_min = COLLISION_PERIOD + if self.local.node < peer { Duration::ZERO } else { HIGHER_ID_CIRCUIT_DELAY };
         if self.sessions.of(peer).is_some_and(|session| self.sessions.age(session, now) > age_min) {
             self.run_circuits(circuits::InEvent::Unreachable(peer), now);
         }
@@ -150,7 +177,7 @@ impl<D: Document> Engine<D> {
 
     /// Handles the end of a handshake, in which the peer has proved that it holds the cluster key.
     pub(super) fn on_opened(&mut self, id: SessionId, identity: PeerIdentity, now: Instant) {
-        if !self.started {
+        if !self.lifecycle.has_started() {
             self.close_session(id, "not started", now);
             return;
         }
@@ -172,11 +199,11 @@ impl<D: Document> Engine<D> {
             return;
         }
 
-        let foreign = identity.cluster != self.record.cluster;
+        let foreign = identity.cluster != self.local.record.cluster;
         if let Some(session) = self.sessions.get_mut(id) {
             session.peer = Some((peer, identity.boot));
             session.foreign = foreign;
-            session.abilities = Abilities::of_session(identity.wire.min(self.faults.wire_version(self.node)));
+            session.abilities = Abilities::of_session(identity.wire.min(self.faults.wire_version(self.local.node)));
         }
 
         if foreign {
@@ -195,7 +222,7 @@ impl<D: Document> Engine<D> {
             return false;
         }
 
-        if peer == self.node {
+        if peer == self.local.node {
             sometimes!("connected to itself");
             self.close_as_failed_dial(id, "connected to itself", now);
             return false;
@@ -235,14 +262,14 @@ impl<D: Document> Engine<D> {
 
         // Between two empty servers, the lower cluster id wins.
         let we_are_empty = self.is_empty();
-        if they_are_empty && (!we_are_empty || self.record.cluster < theirs) {
-            self.send(id, &Frame::Adopt { cluster: self.record.cluster, secret: self.record.secret });
+        if they_are_empty && (!we_are_empty || self.local.record.cluster < theirs) {
+            self.send(id, &Frame::Adopt { cluster: self.local.record.cluster, secret: self.local.record.secret });
             if let Some(session) = self.sessions.get_mut(id) {
                 session.foreign = false;
             }
             self.establish(id, peer, now);
         } else if !we_are_empty {
-            self.emit(Event::ForeignCluster { node: peer, theirs, ours: self.record.cluster });
+            self.emit(Event::ForeignCluster { node: peer, theirs, ours: self.local.record.cluster });
             self.close_session(id, "another cluster's data", now);
         }
     }
@@ -284,11 +311,11 @@ impl<D: Document> Engine<D> {
     }
 
     fn set_cluster(&mut self, cluster: ClusterId, secret: [u8; 32]) {
-        self.record.cluster = cluster;
-        self.record.secret = secret;
+        self.local.record.cluster = cluster;
+        self.local.record.secret = secret;
         self.replica.adopt(secret);
         planted!(self.faults, AdoptionUnkept, return);
-        self.replica.save_node(&self.record);
+        self.replica.save_node(&self.local.record);
     }
 
     /// Activates a session, unless the same run of the peer already has one.
@@ -340,7 +367,7 @@ impl<D: Document> Engine<D> {
     fn collision_rank(&self, id: SessionId, peer: NodeId) -> CollisionRank {
         CollisionRank {
             is_direct: self.sessions.is_direct(id),
-            is_opened_by_lower_id: self.sessions.is_opened_by(id, self.node.min(peer), self.node),
+            is_opened_by_lower_id: self.sessions.is_opened_by(id, self.local.node.min(peer), self.local.node),
         }
     }
 
@@ -389,7 +416,7 @@ impl<D: Document> Engine<D> {
             self.stats.dropped("stream that did not verify");
             return;
         };
-        self.zone_traffic.add(&self.membership, session.traffic());
+        self.sessions.ended_traffic.add(&self.membership, session.traffic());
         self.run_circuits(circuits::InEvent::SessionClosed(id), now);
         self.replica.forget_session(id);
 
@@ -433,7 +460,7 @@ impl<D: Document> Engine<D> {
         self.replica.forget_session(id);
 
         let Some(session) = self.sessions.remove(id) else { return };
-        self.zone_traffic.add(&self.membership, session.traffic());
+        self.sessions.ended_traffic.add(&self.membership, session.traffic());
         if let Some((peer, _)) = session.peer
             && self.sessions.of(peer) == Some(id)
         {
@@ -518,13 +545,13 @@ impl<D: Document> Engine<D> {
 
     /// Only a partial mesh closes idle sessions, and only at the opener, which knows that they were temporary.
     pub(super) fn schedule_idle_check(&mut self, now: Instant) {
-        if self.idle_check_at.is_none() && !self.membership.is_full_mesh() {
-            self.idle_check_at = Some(now + IDLE_CHECK_INTERVAL);
+        if self.sessions.idle_check_at.is_none() && !self.membership.is_full_mesh() {
+            self.sessions.idle_check_at = Some(now + IDLE_CHECK_INTERVAL);
         }
     }
 
     pub(super) fn close_idle_sessions(&mut self, now: Instant) {
-        if !take_due(&mut self.idle_check_at, now) || self.membership.is_full_mesh() {
+        if !take_due(&mut self.sessions.idle_check_at, now) || self.membership.is_full_mesh() {
             return;
         }
 

@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::COLLISION_PERIOD;
+use super::zone_traffic::{ByteCounts, ZoneTraffic};
 use crate::engine::releases::Abilities;
-use crate::engine::zone_traffic::ByteCounts;
 use crate::identity::{Address, Boot, NodeId, SessionId};
 use crate::membership::Route;
 use crate::time::Instant;
@@ -76,9 +76,17 @@ pub(in crate::engine) struct Sessions {
     pub(super) avoided: BTreeSet<NodeId>,
     /// The number of sessions to which the engine has given an id.
     opened: u64,
+    /// The traffic of the sessions that have ended.
+    pub(super) ended_traffic: ZoneTraffic,
+    /// When to look for idle sessions.
+    pub(super) idle_check_at: Option<Instant>,
 }
 
 impl Sessions {
+    pub(in crate::engine) const fn poll_timeout(&self) -> Option<Instant> {
+        self.idle_check_at
+    }
+
     /// The active session of `peer`.
     pub(in crate::engine) fn of(&self, peer: NodeId) -> Option<SessionId> {
         self.active.get(&peer).copied()
@@ -141,7 +149,7 @@ impl Sessions {
     }
 
     /// The bytes of the open sessions.
-    pub(in crate::engine) fn traffic(&self) -> impl Iterator<Item = (NodeId, ByteCounts)> {
+    pub(super) fn traffic(&self) -> impl Iterator<Item = (NodeId, ByteCounts)> {
         self.sessions.values().filter_map(SessionEntry::traffic)
     }
 

@@ -1,7 +1,7 @@
 //! The engine's interface for stored values. See `docs/decisions/stored-values.md`.
 
-use super::Engine;
 use crate::documents::{Document, DocumentId};
+use crate::engine::Engine;
 use crate::replication::ValueLocator;
 use crate::time::Instant;
 
@@ -33,7 +33,7 @@ impl<D: Document> Engine<D> {
     /// once [`Engine::sequence`] is above zero.
     #[must_use]
     pub fn value_locator(&self) -> ValueLocator {
-        ValueLocator::new(self.record.secret, &self.config.zone)
+        ValueLocator::new(self.local.record.secret, &self.config.zone)
     }
 
     /// Stores the value of a document that a read has just loaded, and returns its size. The write does not appear in

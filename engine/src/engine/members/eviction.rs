@@ -37,7 +37,7 @@ impl<D: Document> Engine<D> {
         self.membership.evicted()
     }
 
-    pub(super) fn load_evictions(&mut self, now: Instant) {
+    pub(in crate::engine) fn load_evictions(&mut self, now: Instant) {
         // Lists leave damaged documents out, and damage must not readmit a node.
         for document in self.damaged(0, usize::MAX).into_iter().filter_map(|damaged| damaged.document) {
             let index = self.replica.index();
@@ -60,7 +60,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Evicts or readmits a node, as the current state of its eviction record says.
-    pub(super) fn apply_eviction(&mut self, summary: &Summary, now: Instant) {
+    pub(in crate::engine) fn apply_eviction(&mut self, summary: &Summary, now: Instant) {
         let Some(node) = evicted_node(&summary.id) else { return };
         let is_evicted = self.membership.evicted().contains(&node);
 
@@ -75,7 +75,7 @@ impl<D: Document> Engine<D> {
     }
 
     fn evict_node(&mut self, node: NodeId, now: Instant) {
-        if node == self.node {
+        if node == self.local.node {
             self.emit(Event::Evicted { by: None });
         }
 
@@ -88,7 +88,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Tells the peer that it is evicted, and closes its session.
-    pub(super) fn reject_evicted(&mut self, session: SessionId, node: NodeId, now: Instant) {
+    pub(in crate::engine) fn reject_evicted(&mut self, session: SessionId, node: NodeId, now: Instant) {
         self.stats.dropped("stream of an evicted node");
         let in_use = self.sessions.of(node) == Some(session);
         self.send(session, &Frame::Evicted);

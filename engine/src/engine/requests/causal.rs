@@ -2,10 +2,10 @@
 //!
 //! No call blocks. If an answer needs a log that is not cached, the call starts to load it, and the driver asks again.
 
-use super::Engine;
 use crate::api::Etag;
 use crate::causal::{CausalToken, IdPrefix, InvalidToken, UnverifiedToken, prefix};
 use crate::documents::{Document, DocumentId};
+use crate::engine::Engine;
 use crate::time::Instant;
 
 /// Stands in for the key id of a node without a cluster key.
@@ -24,12 +24,12 @@ impl<D: Document> Engine<D> {
     pub fn open_token(&self, text: &str) -> Result<CausalToken, InvalidToken> {
         let envelope = UnverifiedToken::decode(text).ok_or(InvalidToken::Malformed)?;
         if envelope.key == NO_KEY {
-            let is_ours = envelope.issuer == prefix(&self.node.0);
+            let is_ours = envelope.issuer == prefix(&self.local.node.0);
             let token = envelope.open(&NO_SECRET).filter(CausalToken::is_empty).ok_or(InvalidToken::Malformed)?;
             return if is_ours { Ok(token) } else { Err(InvalidToken::Foreign) };
         }
 
-        let is_ours = self.config.cluster_keys.is_some() && envelope.issuer == prefix(&self.record.cluster.0);
+        let is_ours = self.config.cluster_keys.is_some() && envelope.issuer == prefix(&self.local.record.cluster.0);
         let Some((_, secret)) = self.token_keys().find(|(key, _)| *key == envelope.key) else {
             return if is_ours { Ok(CausalToken::default()) } else { Err(InvalidToken::Foreign) };
         };
@@ -46,8 +46,8 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn seal_token(&self, token: &CausalToken) -> String {
         match self.token_keys().next() {
-            Some((key, secret)) => token.sign(prefix(&self.record.cluster.0), key, &secret),
-            None => CausalToken::default().sign(prefix(&self.node.0), NO_KEY, &NO_SECRET),
+            Some((key, secret)) => token.sign(prefix(&self.local.record.cluster.0), key, &secret),
+            None => CausalToken::default().sign(prefix(&self.local.node.0), NO_KEY, &NO_SECRET),
         }
     }
 

@@ -5,16 +5,16 @@
 //! 1. Time counts only while this node runs and sees more than half of the expected members alive. So the smaller side
 //!    of a partition retires nobody, and neither does a clock that jumps.
 //! 2. A member may hold the only copy of its zone's documents. So only a server of that zone retires it. The engine
-//!    also keeps a member whose writes it [may lack](super::counting), and one with a
-//!    [zone at stake](super::Engine::zone_at_stake), for which a force-leave would ask the operator.
+//!    also keeps a member whose writes it [may lack](crate::engine::counting), and one with a [zone at
+//!    stake](crate::engine::Engine::zone_at_stake), for which a force-leave would ask the operator.
 //! 3. The count starts again whenever the member has been back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::Context;
-use super::retention::expected_members;
 use crate::documents::{Document, Scope};
+use crate::engine::context::Context;
+use crate::engine::retention::expected_members;
 use crate::faults::Faults;
 use crate::identity::{Incarnation, NodeId};
 use crate::membership::{Membership, Status};
@@ -26,7 +26,7 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(250);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
-pub(super) struct Absences {
+pub(in crate::engine) struct Absences {
     retire_after: Duration,
     check_at: Instant,
     /// How long each member has been down. A member that returns has a new incarnation.
@@ -34,16 +34,16 @@ pub(super) struct Absences {
 }
 
 impl Absences {
-    pub(super) fn new(retire_after: Duration, now: Instant) -> Self {
+    pub(in crate::engine) fn new(retire_after: Duration, now: Instant) -> Self {
         Self { retire_after, check_at: now, down_for: BTreeMap::new() }
     }
 
-    pub(super) const fn poll_timeout(&self) -> Instant {
+    pub(in crate::engine) const fn poll_timeout(&self) -> Instant {
         self.check_at
     }
 
     /// Returns the members that are overdue. A node that is still joining does not know the members.
-    pub(super) fn handle_timeout(
+    pub(in crate::engine) fn handle_timeout(
         &mut self,
         cx: &Context<'_, impl Document>,
         is_joining: bool,

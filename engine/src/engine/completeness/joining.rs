@@ -34,11 +34,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::context::Context;
-use super::counting::Counting;
-use super::repair::{CatchUp, Repair};
-use super::retention::expected_members;
 use crate::documents::{Document, Scope};
+use crate::engine::context::Context;
+use crate::engine::counting::Counting;
+use crate::engine::repair::{CatchUp, Repair};
+use crate::engine::retention::expected_members;
 use crate::identity::{Address, NodeId};
 use crate::marks::upkeep;
 use crate::membership::{Membership, Record, SEEDS_MAX, Status};
@@ -49,7 +49,7 @@ use crate::time::Instant;
 const DIALING_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-pub(super) struct Joining {
+pub(in crate::engine) struct Joining {
     /// `None` on a standalone server.
     seeds: Option<BTreeMap<Address, SeedStatus>>,
     phase: JoinPhase,
@@ -81,30 +81,30 @@ enum JoinPhase {
 }
 
 impl Joining {
-    pub(super) fn new(has_lost_members: bool) -> Self {
+    pub(in crate::engine) fn new(has_lost_members: bool) -> Self {
         Self { has_lost_members, ..Self::default() }
     }
 
     /// Call once, at the start. Returns whether damage may be the reason why the node knows no members.
-    pub(super) fn suspect_loss(&mut self, knows_members: bool, replica: &Replica<impl Document>) -> bool {
+    pub(in crate::engine) fn suspect_loss(&mut self, knows_members: bool, replica: &Replica<impl Document>) -> bool {
         // If the disk has lost the latest list of members, the node may have read the empty one of its first start.
         let is_damaged = self.has_lost_members || replica.has_lost_commits(&Scope::Global);
         self.has_lost_members = is_damaged && !knows_members && replica.is_established();
         self.has_lost_members
     }
 
-    pub(super) fn begin_first_sync(&mut self, was_fetching: bool, now: Instant) {
+    pub(in crate::engine) fn begin_first_sync(&mut self, was_fetching: bool, now: Instant) {
         self.phase = if was_fetching { JoinPhase::Fetching } else { JoinPhase::Dialing { until: now + DIALING_MAX } };
     }
 
-    pub(super) fn set_seeds(&mut self, seeds: &[Address]) {
+    pub(in crate::engine) fn set_seeds(&mut self, seeds: &[Address]) {
         let known = self.seeds.take().unwrap_or_default();
         let seed = |address: &Address| (address.clone(), known.get(address).copied().unwrap_or(SeedStatus::Untried));
         self.seeds = Some(seeds.iter().take(SEEDS_MAX).map(seed).collect());
     }
 
     /// Records which node, if any, answered at an address that this node has dialed.
-    pub(super) fn on_dialed(&mut self, address: &Address, node: Option<NodeId>) {
+    pub(in crate::engine) fn on_dialed(&mut self, address: &Address, node: Option<NodeId>) {
         let Some(seeds) = &mut self.seeds else { return };
         let Some(status) = seeds.get_mut(address) else { return };
 
@@ -115,7 +115,7 @@ impl Joining {
         }
     }
 
-    pub(super) fn is_joining(&self, membership: &Membership, replica: &Replica<impl Document>) -> bool {
+    pub(in crate::engine) fn is_joining(&self, membership: &Membership, replica: &Replica<impl Document>) -> bool {
         let Some(seeds) = &self.seeds else { return false };
         if self.is_established(replica) {
             return false;
@@ -133,7 +133,7 @@ impl Joining {
         replica.is_established() && (!self.has_lost_members || self.phase == JoinPhase::Done)
     }
 
-    pub(super) fn unmet_seeds(&self, membership: &Membership) -> Vec<Address> {
+    pub(in crate::engine) fn unmet_seeds(&self, membership: &Membership) -> Vec<Address> {
         self.members_at_seeds(membership)
             .filter(|(_, node)| node.is_none())
             .map(|(address, _)| address.clone())
@@ -170,7 +170,7 @@ impl Joining {
     }
 
     /// The index position at which the first sync ended. `None` while it is pending.
-    pub(super) fn first_sync(&self, now: Instant) -> Option<u64> {
+    pub(in crate::engine) fn first_sync(&self, now: Instant) -> Option<u64> {
         let is_pending = match self.phase {
             JoinPhase::Dialing { until } => now < until && self.seeds.as_ref().is_some_and(|seeds| !seeds.is_empty()),
             JoinPhase::Fetching => true,
@@ -180,7 +180,7 @@ impl Joining {
     }
 
     /// Advances the [`JoinPhase`]. Call it after every event.
-    pub(super) fn settle(
+    pub(in crate::engine) fn settle(
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &Repair,

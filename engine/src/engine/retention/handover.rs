@@ -2,8 +2,8 @@
 //!
 //! # Who stays
 //!
-//! Servers that retire at the same time must not rely on each other. So this node asks its peers, and a peer agrees only
-//! while it is not retiring itself. A peer that retires after agreeing must hand over all that it holds in turn.
+//! Servers that retire at the same time must not rely on each other. So this node asks its peers, and a peer agrees
+//! only while it is not retiring itself. A peer that retires after agreeing must hand over all that it holds in turn.
 //!
 //! Each agreement comes after its requester began to retire, and before its giver does. Agreements therefore form no
 //! cycle, and the last server of each chain stays.

@@ -5,36 +5,36 @@
 
 use std::time::Duration;
 
-use super::context::Context;
-use super::counting::Counting;
-use super::repair::{CatchUp, Repair};
-use super::retention::expected_members;
 use crate::documents::{Document, Scope};
+use crate::engine::context::Context;
+use crate::engine::counting::Counting;
+use crate::engine::repair::{CatchUp, Repair};
+use crate::engine::retention::expected_members;
 use crate::identity::NodeId;
 use crate::time::Instant;
 
 /// After this time, unreachable members count as a partition, in which a node serves what it has. That ends the wait,
-/// but not the node's [gaps](super::completeness).
+/// but not the node's [gaps](crate::engine::completeness).
 const AWAITS_MEMBERS_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub(super) struct Returning {
+pub(in crate::engine) struct Returning {
     awaits_until: Instant,
     /// The index position at which this run had caught up.
     caught_up_at: Option<u64>,
 }
 
 impl Returning {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(in crate::engine) fn new(now: Instant) -> Self {
         Self { awaits_until: now + AWAITS_MEMBERS_FOR, caught_up_at: None }
     }
 
-    pub(super) const fn caught_up_at(&self) -> Option<u64> {
+    pub(in crate::engine) const fn caught_up_at(&self) -> Option<u64> {
         self.caught_up_at
     }
 
     /// Call after every event. The node must have synced with all connected peers, and with them be a majority.
-    pub(super) fn settle(
+    pub(in crate::engine) fn settle(
         &mut self,
         cx: &Context<'_, impl Document>,
         repair: &Repair,

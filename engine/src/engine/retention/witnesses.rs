@@ -4,22 +4,23 @@
 //! this node withholds the scope from peers that have never fetched it.
 //!
 //! A peer that was away when the lost commits were written would confirm outdated documents. So a sync ends doubts only
-//! if this node is then known to hold all the writes that it has [counted](super::counting).
+//! if this node is then known to hold all the writes that it has [counted](crate::engine::counting).
 //!
-//! Peers describe themselves with [`SenderFlags`] in their [retention](super::retention) reports. One flag concerns
-//! something else: the sender lacks writes to its zone. That tells the servers of other zones that it is no full copy.
+//! Peers describe themselves with [`SenderFlags`] in their [retention](crate::engine::retention) reports. One flag
+//! concerns something else: the sender lacks writes to its zone. That tells the servers of other zones that it is no
+//! full copy.
 
 use std::collections::BTreeMap;
 
-use super::context::Context;
 use crate::documents::{Document, Scope};
+use crate::engine::context::Context;
 use crate::identity::NodeId;
 use crate::replication::Replica;
 use crate::wire::Wanted;
 use crate::wire::report::SenderFlags;
 
 #[derive(Debug, Default)]
-pub(super) struct Witnesses {
+pub(in crate::engine) struct Witnesses {
     /// Peers that have reported in their current session.
     peers: BTreeMap<(Scope, NodeId), SenderFlags>,
     /// What this node lacked at the last call of [`Witnesses::take_changed_flags`].
@@ -35,25 +36,25 @@ struct OwnFlags {
 }
 
 impl Witnesses {
-    pub(super) fn handle_report(&mut self, peer: NodeId, scope: &Scope, flags: SenderFlags) {
+    pub(in crate::engine) fn handle_report(&mut self, peer: NodeId, scope: &Scope, flags: SenderFlags) {
         self.peers.insert((scope.clone(), peer), flags);
     }
 
     /// Whether the peer has reported, and has not said that it may lack documents of its zone.
-    pub(super) fn holds_zone(&self, peer: NodeId) -> bool {
+    pub(in crate::engine) fn holds_zone(&self, peer: NodeId) -> bool {
         self.peers.get(&(Scope::Global, peer)).is_some_and(|flags| !flags.lacks_zone)
     }
 
-    pub(super) fn forget(&mut self, peer: NodeId, scope: &Scope) {
+    pub(in crate::engine) fn forget(&mut self, peer: NodeId, scope: &Scope) {
         self.peers.remove(&(scope.clone(), peer));
     }
 
-    pub(super) fn retain(&mut self, is_connected: impl Fn(NodeId) -> bool) {
+    pub(in crate::engine) fn retain(&mut self, is_connected: impl Fn(NodeId) -> bool) {
         self.peers.retain(|(_, peer), _| is_connected(*peer));
     }
 
     /// Whether what this node reports about itself has changed since the last call.
-    pub(super) fn take_changed_flags(&mut self, cx: &Context<'_, impl Document>, lacks_zone: bool) -> bool {
+    pub(in crate::engine) fn take_changed_flags(&mut self, cx: &Context<'_, impl Document>, lacks_zone: bool) -> bool {
         let flags = OwnFlags {
             has_doubts: cx.scopes.each_ref().map(|scope| cx.replica.has_doubts(scope)),
             has_lost_commits: cx.scopes.each_ref().map(|scope| cx.replica.has_lost_commits(scope)),
@@ -64,7 +65,7 @@ impl Witnesses {
 
     /// Whether to ignore a request. A doubt does not replicate, so a peer on its first fetch would serve doubtful
     /// documents as if they were certain.
-    pub(super) fn withholds(&self, cx: &Context<'_, impl Document>, peer: NodeId, wanted: &Wanted) -> bool {
+    pub(in crate::engine) fn withholds(&self, cx: &Context<'_, impl Document>, peer: NodeId, wanted: &Wanted) -> bool {
         let is_withheld = |scope: &Scope| cx.replica.has_doubts(scope) && self.has_never_fetched(peer, scope);
         match wanted {
             Wanted::Range { scope, .. } => is_withheld(scope),
@@ -75,7 +76,7 @@ impl Witnesses {
     }
 
     /// Whether a peer [withholds](Self::withholds) a scope that this node has fetched from no other server either.
-    pub(super) fn is_kept_waiting(
+    pub(in crate::engine) fn is_kept_waiting(
         &self,
         replica: &Replica<impl Document>,
         is_connected: impl Fn(NodeId) -> bool,
@@ -95,13 +96,13 @@ impl Witnesses {
     }
 
     /// Whether the peer can confirm this node's doubtful documents.
-    pub(super) fn is_witness(&self, peer: NodeId, scope: &Scope) -> bool {
+    pub(in crate::engine) fn is_witness(&self, peer: NodeId, scope: &Scope) -> bool {
         !self.has_never_fetched(peer, scope)
             && self.peers.get(&(scope.clone(), peer)).is_none_or(|flags| !flags.has_doubts)
     }
 
     /// Whether a connected peer that holds the scope can confirm the local documents.
-    pub(super) fn has_witness(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
+    pub(in crate::engine) fn has_witness(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
         // A node with damage in its very first run has lost its id together with its data. No peer has fetched from
         // the new id, so none is a witness. Unless documents are doubtful, any peer that holds the scope will do.
         let is_first_run = cx.membership.me().record.incarnation.starts == 1;

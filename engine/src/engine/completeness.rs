@@ -12,7 +12,7 @@
 //! | `Returning` | has restarted, and waits to sync with a majority | [`returning`] |
 //! | `Serving` | has synced, or has given up waiting | |
 //!
-//! In every stage, it can have a [`Gap`] for each member whose writes it may lack.
+//! In every stage, it can have a *gap* for each member whose writes it may lack: a [`Gap`].
 //!
 //! A leaf has no members. It is complete while it keeps up with a complete server, and otherwise cannot tell.
 

@@ -3,34 +3,34 @@
 //! A *run* is the time from one start of a member to the next. It numbers the writes that enter the cluster through it,
 //! in each scope. Every node keeps a [`table`] with two facts about each run:
 //!
-//! - The **count** of writes of which it has *heard*. Counts also reach the nodes that the writes do not.
-//! - The numbers that it *holds*. A stored push adds its numbers, and a [proof](proofs) adds those of a peer.
+//! - The **count** of writes of which it has heard. Counts also reach the nodes that the writes do not.
+//! - The numbers that it holds. A stored push adds its numbers, and a [proof](proofs) adds those of a peer.
 //!
-//! A run that has ended is *sealed*, by its goodbye, its next run, or a node that [has watched](seals) it fall silent.
+//! A run that has ended is closed, by its goodbye, its next run, or a node that [has watched](closing) it fall silent.
 //!
 //! A node is complete if it holds every counted write that is older than a few seconds, and if each run either is
-//! sealed or would [still be heard](contact). If it lacks more such writes than it has fetched without their
+//! closed or would [still be heard](contact). If it lacks more such writes than it has fetched without their
 //! numbers, it is behind. Otherwise it cannot tell.
 //!
 //! # Example
 //!
 //! A and B are the servers of a zone, and C is in another zone. A stops, B takes 5 writes and fails, and A returns.
 //!
-//! 1. B tells C of its count, because A is absent. C watches B fail, and seals the count at 5.
+//! 1. B tells C of its count, because A is absent. C watches B fail, and closes the count at 5.
 //! 2. A asks C for its table. It has now heard of 5 writes and holds none of them, so it is behind.
 //! 3. When B returns, it offers the numbers 1 to 5 with its root. A repairs, reaches that root, and is complete.
 //!
-//! If B never returns, an operator retires it. That *gives up* the writes that no node holds, once A and any other
+//! If B never returns, an operator retires it. That gives up the writes that no node holds, once A and any other
 //! server of the zone is live.
 //!
 //! [`exchange`] and [`zone_writes`] have the messages, [`gaps`] the comparison, and [`stored`] the beginning of a run.
 
+mod closing;
 mod contact;
 mod exchange;
 mod gaps;
 mod proofs;
 mod run;
-mod seals;
 mod stored;
 mod table;
 mod zone_writes;
@@ -43,12 +43,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::closing::RunCloser;
 use self::contact::Contact;
 use self::exchange::{Exchange, Sender, without_held};
 use self::gaps::Survey;
 use self::proofs::Proofs;
 use self::run::{LAG_MAX, News, Run, first_run};
-use self::seals::Sealer;
 use self::table::{RUNS_MAX, Table};
 use self::zone_writes::{ZoneWrites, pass_to_zone};
 use super::context::{Context, ZONE_SCOPE, scope_index};
@@ -62,7 +62,7 @@ use crate::replication::{CountRows, Ticket};
 use crate::stats::Queue;
 use crate::time::{Instant, schedule_by, take_due};
 use crate::wire::Root;
-use crate::wire::counts::{Counts, RunTag, Seal, Spread, Statement, WriteNumber, ZoneHash};
+use crate::wire::counts::{Counts, Finality, RunTag, Spread, Statement, WriteNumber, ZoneHash};
 
 /// One review of the table covers the changes of this interval.
 const REVIEW_DELAY: Duration = Duration::from_millis(250);
@@ -236,9 +236,9 @@ impl Counting {
                     schedule_by(&mut self.review_at, now);
                 }
                 self.zone_writes.handle_member_change();
-                self.sealer(cx, repair, now).handle_member_change(change);
+                self.closer(cx, repair, now).handle_member_change(change);
             }
-            InEvent::RunEnded(ended) => self.sealer(cx, repair, now).handle_ended_run(ended),
+            InEvent::RunEnded(ended) => self.closer(cx, repair, now).handle_ended_run(ended),
             InEvent::Roots { peer, via, roots } => {
                 if via == Via::Stream {
                     self.proofs.handle_stream_roots(cx, peer, roots);
@@ -346,7 +346,7 @@ impl Counting {
 
     /// Whether the member has said goodbye in the run that its record describes.
     pub(super) fn has_stopped(&self, peers: Peers<'_>, record: &Record) -> bool {
-        self.survey(peers).seal_of(record) == Seal::Final
+        self.survey(peers).finality_of(record) == Finality::Final
     }
 
     /// Whether a member has written to a zone in some run, and those writes are not given up.
@@ -425,13 +425,20 @@ impl Counting {
         Survey::new(peers, &self.table, self.exchange.contact())
     }
 
-    const fn sealer<'a, 'c, D>(
+    const fn closer<'a, 'c, D>(
         &'a mut self,
         cx: &'a Context<'c, D>,
         repair: &'a Repair,
         now: Instant,
-    ) -> Sealer<'a, 'c, D> {
-        Sealer { cx, repair, table: &mut self.table, contact: self.exchange.contact(), abandoned: &self.abandoned, now }
+    ) -> RunCloser<'a, 'c, D> {
+        RunCloser {
+            cx,
+            repair,
+            table: &mut self.table,
+            contact: self.exchange.contact(),
+            abandoned: &self.abandoned,
+            now,
+        }
     }
 
     /// Gives up what this node lacks of the ended runs of some members, and returns those gaps.
@@ -457,19 +464,20 @@ impl Counting {
         self.table.pending.review = true;
     }
 
-    /// States this node's counts again after a refutation, which voids any seal, and for the last time at its goodbye.
+    /// States this node's counts again after a refutation, which voids any closing, and for the last time at its
+    /// goodbye.
     fn restate_own_run(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         let me = cx.membership.me();
-        let seal = if me.status == Status::Left { Seal::Final } else { Seal::Open };
+        let finality = if me.status == Status::Left { Finality::Final } else { Finality::Open };
         let own = &mut self.table.own_mut().statement;
-        if (own.incarnation, own.seal) == (me.record.incarnation, seal) {
+        if (own.incarnation, own.finality) == (me.record.incarnation, finality) {
             return;
         }
 
-        (own.incarnation, own.seal) = (me.record.incarnation, seal);
+        (own.incarnation, own.finality) = (me.record.incarnation, finality);
         self.table.drop_superseded(cx.node);
         self.table.note(self.table.own_tag(), News::State);
-        if seal == Seal::Final {
+        if finality == Finality::Final {
             self.save(cx, now);
             self.save_at = None;
             self.table.pending.save = false;
@@ -487,7 +495,7 @@ impl Counting {
         }
 
         // A write can become durable during the goodbye.
-        if own.is_sealed() && counts != [0; 2] {
+        if own.is_closed() && counts != [0; 2] {
             let own = self.table.own_tag();
             self.table.pending.untold.insert(own);
         } else if counts[ZONE_SCOPE] > 0 && self.is_counting() {
@@ -579,7 +587,7 @@ impl Counting {
     /// Visits every run and member. It brings the table up to date, and works on the gaps.
     fn review(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, now: Instant) {
         self.exchange.settle_contact(cx, repair, &self.table);
-        self.sealer(cx, repair, now).review();
+        self.closer(cx, repair, now).review();
         self.review_own_data(cx, repair, now);
         if self.exchange.contact().is_informed() {
             self.table.note_informed();

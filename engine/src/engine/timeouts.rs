@@ -12,7 +12,7 @@ pub enum TimeoutReason {
     RootComparison,
     /// Advance the stability rounds, trim, purge and scrub.
     Retention,
-    /// Stop holding back the writes to a document that waits for its replay.
+    /// Stop delaying the requests to a document that waits for its replay.
     ReplayHold,
     /// Give up a repair that makes no progress.
     StalledPull,
@@ -32,7 +32,7 @@ pub enum TimeoutReason {
     CatchUpRate,
     /// Retire the members that have been down for too long.
     Absences,
-    /// Seal the runs that have ended, ask peers about missing writes, and store the counts.
+    /// Close the runs that have ended, ask peers about missing writes, and store the counts.
     Counting,
 }
 

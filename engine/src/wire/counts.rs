@@ -47,9 +47,9 @@ pub(crate) struct Statement {
     pub(crate) numbering: Numbering,
     /// The runs just before this one that have written without meeting the cluster, oldest first.
     pub(crate) predecessors: Vec<Predecessor>,
-    /// The member's incarnation when it last stated its counts. A higher one voids the seal, and what was given up.
+    /// The member's incarnation when it last stated its counts. A higher one voids the closing, and what was given up.
     pub(crate) incarnation: Incarnation,
-    pub(crate) seal: Seal,
+    pub(crate) finality: Finality,
     pub(crate) counts: [Count; 2],
     /// A later run has started from an older copy of the data, and has used some of these numbers again.
     pub(crate) is_rolled_back: bool,
@@ -83,7 +83,7 @@ pub(crate) struct Predecessor {
 
 /// Whether the counts of a run can still rise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Seal {
+pub(crate) enum Finality {
     Open,
     /// Some node has watched the run fall silent. It may go on behind a partition.
     Silent,

@@ -1,8 +1,9 @@
 //! Tells whether this node would have heard of new writes.
 //!
-//! An idle cluster sends no counts, so a node takes silence for "nothing new". That holds only while it is *in
-//! contact*, which means that some member has just been heard. After a start or a longer silence, the node must also be
-//! *informed* again: it needs the table of a peer that is informed, or else those of all its neighbours.
+//! An idle cluster sends no counts, so a node takes silence for "nothing new". That holds only while it is in contact,
+//! which means that some member has just been heard. After a start or a longer silence, the node must also learn what
+//! it has missed, which `is_informed` records. It needs the table of a peer that is informed, or else those of all its
+//! neighbours.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

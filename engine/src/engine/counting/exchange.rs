@@ -8,9 +8,9 @@
 //! | a write whose author it does not reach | a peer's root; or a server of another zone, which the author tells |
 //! | a write whose author hears no member | a datagram beside each of the author's probes |
 //! | a write to another zone | the author: at once if a server of that zone is absent, and else [within 30 s](super::zone_writes) |
-//! | a start, a seal or a refutation | a flood: each node passes an entry with such news on to its peers |
+//! | a start, a closing or a refutation | a flood: each node passes an entry with such news on to its peers |
 //!
-//! A node with a gap asks its peers about those members until it is closed, so no message needs a retry of its own.
+//! A node with a gap asks its peers about those members until it is filled, so no message needs a retry of its own.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

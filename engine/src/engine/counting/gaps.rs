@@ -16,7 +16,7 @@ use crate::faults::Faults;
 use crate::identity::NodeId;
 use crate::membership::{Membership, Record, Status};
 use crate::time::{Instant, Wall};
-use crate::wire::counts::{RunTag, Seal, Statement, ZoneHash};
+use crate::wire::counts::{Finality, RunTag, Statement, ZoneHash};
 
 /// Without counts, a peer's root that this node has not reached after this time may stand for missing writes.
 const ROOT_LAG_MAX: Duration = Duration::from_secs(5);
@@ -106,7 +106,7 @@ impl<'a> Survey<'a> {
     /// What this node lacks of the runs that no longer supply a scope, however recent those writes are.
     pub(super) fn lacked_of_ended_runs(&self, scope: usize) -> Vec<Gap> {
         // Nothing tells whether an uncounted run has written, unless it has ended in good order.
-        let is_lacked = |run: &&Run| run.lacks_any(scope) && (run.is_sealed() || !run.is_uncounted());
+        let is_lacked = |run: &&Run| run.lacks_any(scope) && (run.is_closed() || !run.is_uncounted());
         self.gaps_to(self.unsettled_runs(scope).filter(is_lacked), scope)
     }
 
@@ -134,13 +134,13 @@ impl<'a> Survey<'a> {
 
     /// The run that a member's record describes.
     pub(super) fn run_of(&self, record: &Record) -> Option<&Run> {
-        let stand_in = || uncounted(record.node, ZoneHash::new(&record.zone), record.incarnation, Seal::Open).run;
+        let stand_in = || uncounted(record.node, ZoneHash::new(&record.zone), record.incarnation, Finality::Open).run;
         self.counted_run(record).or_else(|| self.table.get(stand_in()))
     }
 
     /// Whether the run that a member's record describes has ended.
     pub(super) fn has_ended(&self, record: &Record) -> bool {
-        self.seal_of(record) != Seal::Open
+        self.finality_of(record) != Finality::Open
     }
 
     /// Whether a live member can supply the run's writes to a scope: it is the member's present run, or stands for one
@@ -165,10 +165,10 @@ impl<'a> Survey<'a> {
         running.filter(|record| self.counts(record)).map(|record| record.node)
     }
 
-    /// The runs that no longer supply a scope, unless they are sealed and this node holds all their writes to it.
+    /// The runs that no longer supply a scope, unless they are closed and this node holds all their writes to it.
     pub(super) fn unsettled_runs(&self, scope: usize) -> impl Iterator<Item = &Run> {
         let runs = self.table.others().filter(move |run| self.table.replicates(&run.statement, scope));
-        runs.filter(move |run| !self.is_running(run, scope) && (run.lacks_any(scope) || !run.is_sealed()))
+        runs.filter(move |run| !self.is_running(run, scope) && (run.lacks_any(scope) || !run.is_closed()))
     }
 
     /// The members that are down, and the zones that members have left.
@@ -180,7 +180,7 @@ impl<'a> Survey<'a> {
             let has_moved = ZoneHash::new(&record.zone) != zone;
             let is_latest = self.run_of(record).is_some_and(|latest| latest.statement.run == run.statement.run);
             if has_moved || (is_latest && !self.is_live(node)) {
-                let is_held = [0, ZONE_SCOPE].map(|scope| run.is_sealed() && !run.lacks_any(scope));
+                let is_held = [0, ZONE_SCOPE].map(|scope| run.is_closed() && !run.lacks_any(scope));
                 absent.push(AbsentMember { node, incarnation, zone, has_moved, is_held });
             }
         }
@@ -204,7 +204,7 @@ impl<'a> Survey<'a> {
         if run.lacks_due(scope, now) {
             return Some(Gap::of_run(run, scope));
         }
-        if run.is_sealed() || self.is_running(run, scope) {
+        if run.is_closed() || self.is_running(run, scope) {
             return None;
         }
         Some(Gap::unconfirmed(member))
@@ -236,7 +236,7 @@ impl<'a> Survey<'a> {
 
     fn gap_to_uncounted_run(&self, run: &Run, scope: usize) -> Option<Gap> {
         let member = run.statement.node;
-        if self.is_running(run, scope) || (run.is_sealed() && !run.lacks_any(scope)) {
+        if self.is_running(run, scope) || (run.is_closed() && !run.lacks_any(scope)) {
             return None;
         }
 
@@ -244,7 +244,7 @@ impl<'a> Survey<'a> {
         let present_zone = self.peers.membership.expected_record(&member).map(|record| ZoneHash::new(&record.zone));
         let has_moved = scope == ZONE_SCOPE && present_zone.is_some_and(|zone| zone != run.statement.zone);
         // So has a member whose failure only other nodes have watched.
-        Some(Gap { is_certain: has_moved || run.statement.seal == Seal::Silent, ..Gap::unconfirmed(member) })
+        Some(Gap { is_certain: has_moved || run.statement.finality == Finality::Silent, ..Gap::unconfirmed(member) })
     }
 
     /// Whether this node can take the absence of news for the absence of writes.
@@ -256,7 +256,7 @@ impl<'a> Survey<'a> {
         // The last running member has no one to hear from.
         let others = || self.peers.membership.expected_peers();
         let has_peer = self.contact.lasts(now) && others().any(|record| self.peers.membership.is_alive(&record.node));
-        has_peer || others().all(|record| self.seal_of(record) == Seal::Final)
+        has_peer || others().all(|record| self.finality_of(record) == Finality::Final)
     }
 
     /// Whether this node has the counts that the member has stated since it last started or was accused.
@@ -295,9 +295,9 @@ impl<'a> Survey<'a> {
         self.peers.repair.catch_up(peer, scope) == CatchUp::Done
     }
 
-    pub(super) fn seal_of(&self, record: &Record) -> Seal {
+    pub(super) fn finality_of(&self, record: &Record) -> Finality {
         let run = self.run_of(record).filter(|run| run.statement.incarnation >= record.incarnation);
-        run.map_or(Seal::Open, |run| run.statement.seal)
+        run.map_or(Finality::Open, |run| run.statement.finality)
     }
 
     fn counted_run(&self, record: &Record) -> Option<&Run> {

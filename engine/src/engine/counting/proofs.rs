@@ -1,7 +1,7 @@
 //! Takes over what a peer holds, once this node has that peer's data.
 //!
-//! A repair fetches changes without their numbers. So a peer *offers* the numbers that it holds, along with its root.
-//! The offer is *proved* when this node has had that root or a later one of the peer, or has finished a full sync that
+//! A repair fetches changes without their numbers. So a peer offers the numbers that it holds, along with its root.
+//! The offer is proved when this node has had that root or a later one of the peer, or has finished a full sync that
 //! began after the offer.
 
 use std::time::Duration;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use crate::identity::{Incarnation, NodeId};
 use crate::membership::Record;
 use crate::time::{Instant, Wall};
-use crate::wire::counts::{Count, Entry, Numbering, Ranges, RunTag, Seal, Statement, ZoneHash};
+use crate::wire::counts::{Count, Entry, Finality, Numbering, Ranges, RunTag, Statement, ZoneHash};
 
 /// A complete node may lack a write for this long after some node has first heard of it.
 pub(super) const LAG_MAX: Duration = Duration::from_secs(3);
 /// The same once the write's run has ended.
-const SEALED_LAG_MAX: Duration = Duration::from_millis(500);
+const CLOSED_LAG_MAX: Duration = Duration::from_millis(500);
 /// A node notes the time of a missing write this often, and drops every other note beyond this many.
 const LACKED_STEP_MS: i64 = 1_000;
 const LACKED_MAX: usize = 32;
@@ -53,7 +53,12 @@ pub(super) enum News {
 }
 
 /// A run that has told no counts.
-pub(in crate::engine) fn uncounted(node: NodeId, zone: ZoneHash, incarnation: Incarnation, seal: Seal) -> Statement {
+pub(in crate::engine) fn uncounted(
+    node: NodeId,
+    zone: ZoneHash,
+    incarnation: Incarnation,
+    finality: Finality,
+) -> Statement {
     // Every node derives the same tag.
     let name = postcard::to_vec(&(node, zone, incarnation)).unwrap_or_default();
     let run = RunTag(blake3::hash(&name).as_bytes().first_chunk().copied().unwrap_or_default());
@@ -64,7 +69,7 @@ pub(in crate::engine) fn uncounted(node: NodeId, zone: ZoneHash, incarnation: In
         numbering: Numbering::Uncounted,
         predecessors: Vec::new(),
         incarnation,
-        seal,
+        finality,
         counts: [Count { given_up: 0, writes: 1 }; 2],
         is_rolled_back: false,
         written_at: None,
@@ -81,7 +86,7 @@ pub(super) fn first_run(record: &Record) -> Statement {
         numbering: Numbering::Counted { lineage: run, from: [0; 2] },
         predecessors: Vec::new(),
         incarnation: FIRST_INCARNATION,
-        seal: Seal::Open,
+        finality: Finality::Open,
         counts: [Count::default(); 2],
         is_rolled_back: false,
         written_at: None,
@@ -121,8 +126,8 @@ impl Run {
         self.statement.counts[scope].writes
     }
 
-    pub(super) fn is_sealed(&self) -> bool {
-        self.statement.seal != Seal::Open
+    pub(super) fn is_closed(&self) -> bool {
+        self.statement.finality != Finality::Open
     }
 
     pub(super) fn is_uncounted(&self) -> bool {
@@ -140,7 +145,7 @@ impl Run {
 
     /// Whether this is the first run of its member, and nothing but writes has happened in it.
     pub(super) fn is_open_first_run(&self) -> bool {
-        self.statement.incarnation == FIRST_INCARNATION && !self.is_sealed() && !self.is_uncounted()
+        self.statement.incarnation == FIRST_INCARNATION && !self.is_closed() && !self.is_uncounted()
     }
 
     /// Whether this run has gone on from the counts of an earlier one, and has started after that incarnation.
@@ -181,19 +186,20 @@ impl Run {
             let (_, later) = (before.incarnation, *our).max((theirs.incarnation, their));
             *our = if later.given_up > 0 { later } else { Count { writes: our.writes.max(their.writes), ..later } };
         }
-        (ours.incarnation, ours.seal) = (ours.incarnation, ours.seal).max((theirs.incarnation, theirs.seal));
+        (ours.incarnation, ours.finality) =
+            (ours.incarnation, ours.finality).max((theirs.incarnation, theirs.finality));
         ours.is_rolled_back |= theirs.is_rolled_back;
         ours.written_at = ours.written_at.max(theirs.written_at);
         self.note_counts(due, now);
 
         let after = &self.statement;
         let state =
-            |it: &Statement| (it.incarnation, it.seal, it.is_rolled_back, it.counts.map(|count| count.given_up));
+            |it: &Statement| (it.incarnation, it.finality, it.is_rolled_back, it.counts.map(|count| count.given_up));
         if state(after) != state(&before) {
             News::State
         } else if after.counts == before.counts {
             News::Nothing
-        } else if self.is_sealed() {
+        } else if self.is_closed() {
             News::State
         } else {
             News::Writes
@@ -216,7 +222,7 @@ impl Run {
         let count = &mut self.statement.counts[scope];
         let writes = if is_replicated { self.writes[scope].held.prefix() } else { 0 };
         *count = Count { given_up: count.given_up.saturating_add(1), writes };
-        self.statement.seal = self.statement.seal.max(Seal::Silent);
+        self.statement.finality = self.statement.finality.max(Finality::Silent);
     }
 
     /// Raises a count that was given up to what this node holds. Returns whether it was lower.
@@ -254,9 +260,9 @@ impl Run {
             }
 
             // No write of an ended run is still on its way for long.
-            if self.statement.seal != Seal::Open {
+            if self.statement.finality != Finality::Open {
                 for (_, at) in &mut writes.recent {
-                    *at = (now + SEALED_LAG_MAX).min(*at);
+                    *at = (now + CLOSED_LAG_MAX).min(*at);
                 }
             }
             if let Some(at) = self.statement.written_at {

@@ -11,7 +11,9 @@ use crate::engine::releases;
 use crate::identity::Incarnation;
 use crate::replication::{CountRows, Newcomer};
 use crate::time::{Instant, Wall};
-use crate::wire::counts::{Count, Entry, Numbering, PREDECESSORS_MAX, Predecessor, Ranges, RunTag, Seal, Statement};
+use crate::wire::counts::{
+    Count, Entry, Finality, Numbering, PREDECESSORS_MAX, Predecessor, Ranges, RunTag, Statement,
+};
 
 /// More than any run has written. The first tables of its peers tell a node how many can matter.
 const UNNUMBERED_AFTER_UPGRADE: u64 = 1 << 48;
@@ -115,7 +117,7 @@ pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, n
     (table, origin)
 }
 
-/// Gives the previous run its last counts, and seals them unless lost commits may have raised them.
+/// Gives the previous run its last counts, and closes them unless lost commits may have raised them.
 fn end_previous_run(entry: &mut Entry, saved_at: u64, rows: &CountRows) {
     for (scope, written) in rows.written().unwrap_or_default().into_iter().enumerate() {
         let count = &mut entry.statement.counts[scope];
@@ -123,7 +125,7 @@ fn end_previous_run(entry: &mut Entry, saved_at: u64, rows: &CountRows) {
         entry.held[scope] = Ranges::up_to(count.writes);
     }
     if rows.lost_until.is_none_or(|lost_until| lost_until < saved_at) {
-        entry.statement.seal = Seal::Final;
+        entry.statement.finality = Finality::Final;
     }
 }
 
@@ -204,7 +206,7 @@ fn forgotten_run(cx: &Context<'_, impl Document>, previous: Option<&Statement>, 
     }
 
     let starts = cx.membership.me().record.incarnation.starts - 1;
-    let run = uncounted(cx.node, previous.zone, Incarnation { starts, refutations: u32::MAX }, Seal::Open);
+    let run = uncounted(cx.node, previous.zone, Incarnation { starts, refutations: u32::MAX }, Finality::Open);
     Some(Statement { numbering: Numbering::Forgotten, counts: [Count::default(); 2], ..run })
 }
 

@@ -71,7 +71,7 @@ impl ZoneWrites {
         self.unconfirmed.map(|writes| writes.due_at).into_iter().chain(self.deposit_at).min()
     }
 
-    /// Leaves this node's count with servers of other zones, if that is due. They spread it once the run is sealed.
+    /// Leaves this node's count with servers of other zones, if that is due. They spread it once the run is closed.
     ///
     /// A lost message needs no retry, because a peer asks for the table in each new session.
     pub(super) fn deposit(

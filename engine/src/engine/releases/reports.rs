@@ -14,7 +14,7 @@ use crate::engine::context::{Context, ZONE_SCOPE, scope_index};
 use crate::engine::counting::{AbsentMember, uncounted};
 use crate::identity::{Incarnation, NodeId, SessionId};
 use crate::replication::RoundList;
-use crate::wire::counts::{Count, Seal, Statement, ZoneHash};
+use crate::wire::counts::{Count, Finality, Statement, ZoneHash};
 use crate::wire::history::{HistoryMessage, Progress, TreeReport};
 use crate::wire::report::{ScopeReport, SenderFlags};
 
@@ -119,7 +119,7 @@ pub(in crate::engine) fn decode(
 
 /// The run with which a member has left a zone. With `is_closed`, none of its writes is missing there.
 pub(super) fn moved_run(node: NodeId, zone: ZoneHash, last_start: u32, is_closed: bool) -> Statement {
-    let mut run = uncounted(node, zone, Incarnation { starts: last_start, refutations: 0 }, Seal::Final);
+    let mut run = uncounted(node, zone, Incarnation { starts: last_start, refutations: 0 }, Finality::Final);
     if is_closed {
         run.counts[ZONE_SCOPE] = Count { given_up: 1, writes: 0 };
     }
@@ -153,7 +153,7 @@ fn mentioned_runs(cx: &Context<'_, impl Document>, list: &RoundList) -> Vec<Stat
     for (node, zone, number) in Claim::Expects.mentions(list) {
         let is_known = cx.membership.record(&node).is_some() || cx.membership.departures().get(&node).is_some();
         if !is_known {
-            runs.push(uncounted(node, zone, to_incarnation(number), Seal::Open));
+            runs.push(uncounted(node, zone, to_incarnation(number), Finality::Open));
         }
     }
     for (node, zone, number) in Claim::HasMoved.mentions(list) {

@@ -11,7 +11,7 @@ use crate::engine::counting::uncounted;
 use crate::identity::{Incarnation, NodeId};
 use crate::membership::{Membership, Record};
 use crate::replication::CountRows;
-use crate::wire::counts::{Entry, Ranges, Seal, Statement, ZoneHash};
+use crate::wire::counts::{Entry, Finality, Ranges, Statement, ZoneHash};
 
 #[derive(Default, Deserialize)]
 struct LastWritesRow {
@@ -58,9 +58,9 @@ impl LastWritesRow {
     }
 
     fn entry_of(&self, node: NodeId, zone: ZoneHash, incarnation: Incarnation) -> Entry {
-        let mut entry = without_writes(uncounted(node, zone, incarnation, Seal::Open));
+        let mut entry = without_writes(uncounted(node, zone, incarnation, Finality::Open));
         for (scope, _) in self.held.iter().filter(|(_, members)| members.get(&node) == Some(&incarnation)) {
-            entry.statement.seal = Seal::Silent;
+            entry.statement.finality = Finality::Silent;
             entry.held[scope_index(scope)] = Ranges::up_to(1);
         }
         entry

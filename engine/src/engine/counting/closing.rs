@@ -2,9 +2,9 @@
 //!
 //! | The run | Effect |
 //! |---|---|
-//! | is an earlier one of this node | This node seals it, unless lost commits may have held more of its writes. |
-//! | has fallen silent while this node was in contact | This node seals it, unless it may be partitioned itself. |
-//! | belongs to a retired member | This node seals it. Its count drops to the most that any node holds, once every node can say. |
+//! | is an earlier one of this node | This node closes it, unless lost commits may have held more of its writes. |
+//! | has fallen silent while this node was in contact | This node closes it, unless it may be partitioned itself. |
+//! | belongs to a retired member | This node closes it. Its count drops to the most that any node holds, once every node can say. |
 //! | belongs to a zone that this node has left and abandoned | The same. |
 
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ use crate::engine::repair::Repair;
 use crate::faults::planted;
 use crate::membership::{EndedRun, Membership, Record, Status};
 use crate::time::Instant;
-use crate::wire::counts::{Ranges, RunTag, Seal, Statement, ZoneHash};
+use crate::wire::counts::{Finality, Ranges, RunTag, Statement, ZoneHash};
 
 /// The first messages after an absence may have waited in a buffer for this long.
 const BUFFERED_FOR: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ const BUFFERED_FOR: Duration = Duration::from_secs(2);
 const GOODBYE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Enters the ends of runs into the table, for one event.
-pub(super) struct Sealer<'a, 'c, D> {
+pub(super) struct RunCloser<'a, 'c, D> {
     pub(super) cx: &'a Context<'c, D>,
     pub(super) repair: &'a Repair,
     pub(super) table: &'a mut Table,
@@ -40,7 +40,7 @@ pub(super) struct Sealer<'a, 'c, D> {
     pub(super) now: Instant,
 }
 
-impl<D: Document> Sealer<'_, '_, D> {
+impl<D: Document> RunCloser<'_, '_, D> {
     pub(super) fn handle_member_change(&mut self, change: &MemberChange) {
         let was_live = change.from.is_some_and(|status| status <= Status::Suspect);
         let member = self.cx.membership.member(&change.node).filter(|member| member.status > Status::Suspect);
@@ -62,11 +62,11 @@ impl<D: Document> Sealer<'_, '_, D> {
         let is_counted = self.contact.is_counting() && Abilities::of_member(previous, self.cx.faults).counts_writes;
         if !is_counted && has_moved {
             // Only its peers know that the member has been in another zone.
-            let run = uncounted(previous.node, ZoneHash::new(&previous.zone), previous.incarnation, Seal::Final);
+            let run = uncounted(previous.node, ZoneHash::new(&previous.zone), previous.incarnation, Finality::Final);
             self.table.learn(&run, self.now);
         }
 
-        // The next run usually replaces this one. After lost commits, it needs a peer to seal it.
+        // The next run usually replaces this one. After lost commits, it needs a peer to close it.
         let is_replaced = self.table.of_member(previous.node).any(|run| run.continues_after(previous.incarnation));
         let is_known = self.table.get(RunTag::of_boot(previous.boot)).is_some();
         let is_first = previous.incarnation.starts == FIRST_INCARNATION.starts && !is_replaced;
@@ -89,9 +89,9 @@ impl<D: Document> Sealer<'_, '_, D> {
         }
         planted!(cx.faults, AbsentServerVouches, self.assume_all_held());
 
-        for (tag, seal) in self.due_seals() {
+        for (tag, finality) in self.due_closings() {
             if let Some(run) = self.table.get_mut(tag) {
-                run.statement.seal = seal;
+                run.statement.finality = finality;
             }
             self.table.note(tag, News::State);
         }
@@ -131,20 +131,20 @@ impl<D: Document> Sealer<'_, '_, D> {
         let incarnation = record.incarnation;
         let statement = match survey.run_of(record) {
             Some(run) if run.statement.incarnation >= incarnation => return run.statement.run,
-            Some(run) => Statement { incarnation, seal: Seal::Open, ..run.statement.clone() },
+            Some(run) => Statement { incarnation, finality: Finality::Open, ..run.statement.clone() },
             None if survey.counts(record) && incarnation.starts == FIRST_INCARNATION.starts => {
                 Statement { incarnation, ..first_run(record) }
             }
-            None => uncounted(record.node, ZoneHash::new(&record.zone), incarnation, Seal::Open),
+            None => uncounted(record.node, ZoneHash::new(&record.zone), incarnation, Finality::Open),
         };
         self.table.learn(&statement, self.now);
         statement.run
     }
 
-    /// Seals the run of a member that tells no counts, at its goodbye. An equal root proves that this node holds it.
+    /// Closes the run of a member that tells no counts, at its goodbye. An equal root proves that this node holds it.
     fn take_uncounted_goodbye(&mut self, tag: RunTag) {
         let Some(run) = self.table.get_mut(tag).filter(|run| run.is_uncounted()) else { return };
-        run.statement.seal = Seal::Final;
+        run.statement.finality = Finality::Final;
         for (writes, scope) in run.writes.iter_mut().zip(self.cx.scopes) {
             if self.repair.has_nothing_new(run.statement.node, scope) {
                 writes.held = Ranges::up_to(1);
@@ -164,18 +164,18 @@ impl<D: Document> Sealer<'_, '_, D> {
         }
     }
 
-    fn due_seals(&self) -> Vec<(RunTag, Seal)> {
+    fn due_closings(&self) -> Vec<(RunTag, Finality)> {
         let survey = self.survey();
         let own = &self.table.own().statement;
         let has_lost_commits = self.cx.scopes.iter().any(|scope| self.cx.replica.has_lost_commits(scope));
 
-        let mut seals = Vec::new();
+        let mut closings = Vec::new();
         let mut has_quorum = None;
-        for run in self.table.others().filter(|run| !run.is_sealed()) {
+        for run in self.table.others().filter(|run| !run.is_closed()) {
             let Statement { node, run: tag, incarnation, .. } = run.statement;
             // A start that a full disk has not recorded leaves its incarnation to the next run.
             if node == own.node && incarnation <= own.incarnation && !has_lost_commits {
-                seals.push((tag, Seal::Final));
+                closings.push((tag, Finality::Final));
                 continue;
             }
 
@@ -183,10 +183,10 @@ impl<D: Document> Sealer<'_, '_, D> {
                 && self.has_watched(run)
                 && *has_quorum.get_or_insert_with(|| self.has_quorum());
             if has_fallen_silent || is_retired(self.cx.membership, &run.statement) {
-                seals.push((tag, Seal::Silent));
+                closings.push((tag, Finality::Silent));
             }
         }
-        seals
+        closings
     }
 
     /// Whether this node would have heard of the run's writes until that fell silent.

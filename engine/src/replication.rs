@@ -43,7 +43,7 @@
 //! | Part | Writes |
 //! |---|---|
 //! | `store` | the index; a change enters it only once it is durable |
-//! | `open` | changes, records, snapshots and images |
+//! | `open` | changes, records, snapshots and state images |
 //! | `retention` | base snapshots, and removals of tombstones |
 //! | `recovery` | rebuilt logs |
 //! | `leaf` | the counts of unsent changes |

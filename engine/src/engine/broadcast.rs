@@ -218,7 +218,7 @@ impl BroadcastTree {
             } else if remote_fanout > 1 {
                 spans::evenly(cx, whole_ring, &zone, remote_fanout)
             } else {
-                // The push crosses to that zone once, and its forwarder forwards it to any other members.
+                // The push crosses to that zone once, and its forwarder passes it on to any other members.
                 vec![Subspan { span: whole_ring, is_shared: members > 1, relative: None }]
             };
             self.send_to_spans(cx, &push, &zone, spans, now);

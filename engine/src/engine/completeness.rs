@@ -433,8 +433,8 @@ impl<D: Document> Engine<D> {
 
     fn holds_last_report(&self, member: &Member, scope: &Scope) -> bool {
         let node = member.record.node;
-        let has_no_stream_by_design = member.status == Status::Alive && !self.membership.is_neighbour(&node);
-        has_no_stream_by_design || self.repair.has_nothing_new(node, scope)
+        let has_no_session_by_design = member.status == Status::Alive && !self.membership.is_neighbour(&node);
+        has_no_session_by_design || self.repair.has_nothing_new(node, scope)
     }
 
     fn is_known_to_hold_zone(&self, peer: NodeId) -> bool {

@@ -165,7 +165,7 @@ pub(super) struct Counting {
     /// The writes of the pushes that the replica is storing: their scope, the first of them and the last number.
     deliveries: BTreeMap<Ticket, (usize, WriteNumber, u64)>,
     abandoned: BTreeSet<ZoneHash>,
-    seen: Reviewed,
+    seen: LastReview,
     /// When something last called for a review. Writes of which this node has heard since may still be on their way.
     alerted_at: Instant,
     /// The time of this node's last write.
@@ -176,7 +176,7 @@ pub(super) struct Counting {
 
 /// The state at the last review, to tell what has changed since.
 #[derive(Debug, Default)]
-struct Reviewed {
+struct LastReview {
     /// A fingerprint of the members.
     members: (u64, u64, usize),
     had_lost_commits: [bool; 2],
@@ -202,7 +202,7 @@ impl Counting {
             proofs: Proofs::default(),
             deliveries: BTreeMap::new(),
             abandoned: BTreeSet::new(),
-            seen: Reviewed::default(),
+            seen: LastReview::default(),
             alerted_at: now,
             written_at: None,
             review_at: None,
@@ -241,7 +241,7 @@ impl Counting {
             InEvent::RunEnded(ended) => self.closer(cx, repair, now).handle_ended_run(ended),
             InEvent::Roots { peer, via, roots } => {
                 if via == Via::Stream {
-                    self.proofs.handle_stream_roots(cx, peer, roots);
+                    self.proofs.handle_session_roots(cx, peer, roots);
                 }
                 self.exchange.handle_roots(cx, repair, peer, roots, now);
             }

@@ -221,7 +221,7 @@ impl ArchivedDocument {
         let log = stored.log.as_ref().filter(|log| log.heads() == self.record.heads)?;
 
         let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
-        // An image never leaves its server.
+        // A state image never leaves its server.
         let image = Image::default();
         let chunks = Chunks::new(applied, self.record.verified);
         let trial = chunks.load::<D>(self.id(), snapshot, stored.base_snapshot(), &image);

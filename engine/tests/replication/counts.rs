@@ -490,7 +490,7 @@ fn another_zone_knows_the_counts_of_a_zone_whose_servers_all_crash() {
     }
     cluster.run(30_000);
 
-    // The other zone watches each of them fail, and so seals both runs.
+    // The other zone watches each of them fail, and so closes both runs.
     cluster.partition(&[1]);
     cluster.run(DETECTION_MS);
     cluster.split(&[&[0], &[1]]);

@@ -7,8 +7,8 @@
 //! *joining*, and stays in stability [round](crate::replication::Report) 0, where no history is dropped, until one of
 //! these holds:
 //!
-//! - It has synced with a member that has left round 0. That member vouches for the list of members. `is_established`
-//!   is true from then on.
+//! - It has synced with a member that has left round 0. That member vouches for the list of members. A server counts as
+//!   established once it has left round 0, or has synced with such a member.
 //! - It has met most of the servers that its seeds name. This is how a new cluster begins. A member that is restored
 //!   from a backup knows that the cluster exists already, so it must meet them all, and sync.
 //!

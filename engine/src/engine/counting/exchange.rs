@@ -10,7 +10,8 @@
 //! | a write to another zone | the author: at once if a server of that zone is absent, and else [within 30 s](super::zone_writes) |
 //! | a start, a closing or a refutation | a flood: each node passes an entry with such news on to its peers |
 //!
-//! A node with a gap asks its peers about those members until it is filled, so no message needs a retry of its own.
+//! A node asks its peers about the members to which it has a gap until that is filled, so no message needs a retry of
+//! its own.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -300,7 +301,7 @@ impl Exchange {
         }
     }
 
-    /// Asks for the latest counts of the peer whose root this node has still not reached. Their stream may be the
+    /// Asks for the latest counts of the peer whose root this node has still not reached. Their session may be the
     /// obstacle, so the question prefers a datagram.
     fn check_root(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, table: &Table, now: Instant) {
         let Some(AwaitedRoot { peer, root, .. }) = self.awaited_root.take_if(|awaited| awaited.until <= now) else {
@@ -358,7 +359,7 @@ impl Exchange {
     }
 
     /// The peers that hear this node's news, and the way to each. In a full mesh, that includes members without a
-    /// stream.
+    /// session.
     pub(super) fn audience(
         &self,
         cx: &Context<'_, impl Document>,
@@ -380,7 +381,7 @@ impl Exchange {
         audience
     }
 
-    /// Sends a message in a datagram, and also on the stream if that is the usual way `via`.
+    /// Sends a message in a datagram, and also on the session if that is the usual way `via`.
     pub(super) fn send_past_backlog(
         &mut self,
         cx: &mut Context<'_, impl Document>,

@@ -157,7 +157,7 @@ impl<'a> Survey<'a> {
         RunTag::of_boot(record.boot) == run.statement.run
     }
 
-    /// The live members with which this node keeps a stream, and which could send it their tables.
+    /// The live members with which this node keeps a session, and which could send it their tables.
     pub(super) fn counting_neighbours(&self) -> impl Iterator<Item = NodeId> {
         let membership = self.peers.membership;
         let neighbours = membership.expected_peers().filter(|record| membership.is_neighbour(&record.node));

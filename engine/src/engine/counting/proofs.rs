@@ -31,9 +31,9 @@ pub(super) struct Proofs([Option<Offer>; 2]);
 struct Offer {
     peer: NodeId,
     root: Sum,
-    /// The last root that has followed the offer on the peer's stream.
+    /// The last root that has followed the offer on the peer's session.
     later_root: Option<Sum>,
-    /// A datagram can overtake roots on the stream, so those prove nothing about it.
+    /// A datagram can overtake roots on the session, so those prove nothing about it.
     via: Via,
     arrived_at: Instant,
     held: Vec<(RunTag, Ranges)>,
@@ -74,7 +74,7 @@ impl Proofs {
         table.pending.review |= !was_fetching && self.is_fetching(cx.sessions);
     }
 
-    pub(super) fn handle_stream_roots(&mut self, cx: &Context<'_, impl Document>, peer: NodeId, roots: &[Root]) {
+    pub(super) fn handle_session_roots(&mut self, cx: &Context<'_, impl Document>, peer: NodeId, roots: &[Root]) {
         for (offer, scope) in self.0.iter_mut().zip(cx.scopes) {
             if let Some(offer) = offer.as_mut().filter(|offer| offer.peer == peer && offer.via == Via::Stream)
                 && let Some(root) = roots.iter().find(|root| root.scope == *scope)

@@ -30,7 +30,7 @@ const MESSENGERS: usize = 2;
 pub(super) struct ZoneWrites {
     /// The members have changed since this node last flooded its count.
     have_members_changed: bool,
-    unconfirmed: Option<Unconfirmed>,
+    unconfirmed: Option<UnconfirmedWrites>,
     /// Set if this node has written since it last left its count with other zones.
     deposit_at: Option<Instant>,
     deposited_at: Option<Instant>,
@@ -38,7 +38,7 @@ pub(super) struct ZoneWrites {
 
 /// This node's writes to its zone that some neighbour there has not yet shown to hold.
 #[derive(Clone, Copy, Debug)]
-struct Unconfirmed {
+struct UnconfirmedWrites {
     first_at: Instant,
     last_at: Instant,
     due_at: Instant,
@@ -46,7 +46,7 @@ struct Unconfirmed {
     pause: Option<Duration>,
 }
 
-impl Unconfirmed {
+impl UnconfirmedWrites {
     fn new(written_at: Instant) -> Self {
         Self { first_at: written_at, last_at: written_at, due_at: written_at + DELAY, pause: None }
     }
@@ -58,7 +58,7 @@ impl ZoneWrites {
     }
 
     pub(super) fn handle_written(&mut self, now: Instant) {
-        let writes = self.unconfirmed.get_or_insert(Unconfirmed::new(now));
+        let writes = self.unconfirmed.get_or_insert(UnconfirmedWrites::new(now));
         writes.last_at = now;
         writes.due_at = writes.due_at.min(now + DELAY);
 
@@ -118,7 +118,8 @@ impl ZoneWrites {
     }
 
     /// Sends this node's count through other zones to a live neighbour in its zone that has not confirmed its writes.
-    /// Only their direct link may have failed. Further attempts also take datagrams, because streams may be the obstacle.
+    /// Only their direct link may have failed. Further attempts also take datagrams, because sessions may be the
+    /// obstacle.
     pub(super) fn check(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -128,7 +129,7 @@ impl ZoneWrites {
         now: Instant,
     ) {
         let due = self.unconfirmed.take_if(|writes| writes.due_at <= now);
-        let Some(Unconfirmed { first_at, last_at, pause, .. }) = due else { return };
+        let Some(UnconfirmedWrites { first_at, last_at, pause, .. }) = due else { return };
 
         let zone = &cx.scopes[ZONE_SCOPE];
         let root = cx.replica.index().root(zone);
@@ -137,7 +138,7 @@ impl ZoneWrites {
         let live = neighbours.filter(|node| cx.membership.is_alive(node));
         let Some(held_until) = live.map(|node| repair.agreed_at(node, zone, root, now)).min() else { return };
         if held_until > Some(first_at) {
-            self.unconfirmed = (held_until <= Some(last_at)).then(|| Unconfirmed::new(last_at));
+            self.unconfirmed = (held_until <= Some(last_at)).then(|| UnconfirmedWrites::new(last_at));
             return;
         }
 
@@ -152,7 +153,8 @@ impl ZoneWrites {
         }
 
         let pause = (pause.unwrap_or(DELAY) * 2).min(RETRY_MAX);
-        self.unconfirmed = Some(Unconfirmed { due_at: now + pause, pause: Some(pause), ..Unconfirmed::new(last_at) });
+        self.unconfirmed =
+            Some(UnconfirmedWrites { due_at: now + pause, pause: Some(pause), ..UnconfirmedWrites::new(last_at) });
     }
 }
 

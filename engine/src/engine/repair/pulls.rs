@@ -64,23 +64,23 @@ impl Pulls {
         self.pulls.iter().filter(|pull| !pull.is_check()).count()
     }
 
-    /// Whether a repair of the scope from `peer` must wait, because a pull for which `is_rival` holds may fetch the same.
-    /// A paced pull can take hours, so it does not hold up repairs within the zone.
+    /// Whether a repair of the scope from `peer` must wait, because a pull for which `overlaps` holds may fetch the
+    /// same. A paced pull can take hours, so it does not hold up repairs within the zone.
     pub(super) fn blocks(
         &self,
         cx: &Context<'_, impl Document>,
         peer: NodeId,
         scope: &Scope,
-        is_rival: fn(&Pull) -> bool,
+        overlaps: fn(&Pull) -> bool,
         now: Instant,
     ) -> bool {
-        let mut rivals = self.pulls.iter().filter(|pull| pull.scope == *scope && is_rival(pull));
-        rivals.any(|rival| rival.peer == peer || !self.may_overtake(cx, peer, rival, now))
+        let mut others = self.pulls.iter().filter(|pull| pull.scope == *scope && overlaps(pull));
+        others.any(|other| other.peer == peer || !self.may_overtake(cx, peer, other, now))
     }
 
     /// Whether a repair from `peer` may run beside a pull from another peer.
-    fn may_overtake(&self, cx: &Context<'_, impl Document>, peer: NodeId, rival: &Pull, now: Instant) -> bool {
-        rival.is_stalled(now) || (self.is_paced(cx, rival) && !sources::is_far(cx, peer))
+    fn may_overtake(&self, cx: &Context<'_, impl Document>, peer: NodeId, other: &Pull, now: Instant) -> bool {
+        other.is_stalled(now) || (self.is_paced(cx, other) && !sources::is_far(cx, peer))
     }
 
     /// Whether a repair of the scope has found something to fetch, and is making progress.
@@ -131,9 +131,9 @@ impl Pulls {
         documents: impl Iterator<Item = &'a DocumentId>,
         now: Instant,
     ) {
-        let is_rival = |pull: &Pull| pull.peer == peer && pull.scope == *scope && pull.is_check();
+        let overlaps = |pull: &Pull| pull.peer == peer && pull.scope == *scope && pull.is_check();
         let checks = self.pulls.len() - self.repairs();
-        if checks >= CHECKS_MAX || self.pulls.iter().any(is_rival) {
+        if checks >= CHECKS_MAX || self.pulls.iter().any(overlaps) {
             return;
         }
         let Some(session) = cx.sessions.of(peer) else { return };
@@ -301,8 +301,8 @@ impl Pulls {
             let Some(mut task) = requests::search_first(cx, &mut self.pulls[index], task) else { continue };
 
             // A paced pull can take hours, so only another paced pull leaves documents to it.
-            let is_rival = |pull: &Pull| !pull.is_stalled(now) && (is_paced || !self.is_paced(cx, pull));
-            if self.leave_documents_to_rivals(&mut task, is_rival) {
+            let overlaps = |pull: &Pull| !pull.is_stalled(now) && (is_paced || !self.is_paced(cx, pull));
+            if self.leave_documents_to_others(&mut task, overlaps) {
                 // The end of this pull no longer proves that this node holds all that the peer has.
                 self.pulls[index].is_complete = false;
             }
@@ -359,10 +359,11 @@ impl Pulls {
         per_session.saturating_sub(taken_by_others).max(FETCHES_FIRST)
     }
 
-    /// Removes the documents that a rival pull is fetching in several windows, and returns whether there were any.
-    fn leave_documents_to_rivals(&self, task: &mut PullTask, is_rival: impl Fn(&Pull) -> bool) -> bool {
+    /// Removes the documents that an overlapping pull is fetching in several windows, and returns whether there were
+    /// any.
+    fn leave_documents_to_others(&self, task: &mut PullTask, overlaps: impl Fn(&Pull) -> bool) -> bool {
         let PullTask::Documents { documents, .. } = task else { return false };
-        let active = self.pulls.iter().filter(|pull| is_rival(pull));
+        let active = self.pulls.iter().filter(|pull| overlaps(pull));
         let transferred: BTreeSet<&DocumentId> = active.flat_map(Pull::long_transfers).collect();
 
         let before = documents.len();

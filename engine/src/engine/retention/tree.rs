@@ -41,9 +41,9 @@ pub(super) const LISTS_AFTER: Duration = Duration::from_secs(30);
 /// This node's place in the tree of one scope.
 #[derive(Debug, Default)]
 pub(super) struct SpanningTree {
-    /// The last tree report that each neighbour has reported in its current session.
+    /// The last one that each neighbour has sent in its current session.
     heard: BTreeMap<NodeId, TreeReport>,
-    /// The last tree report that this node has reported to each neighbour in that session.
+    /// The last one that this node has sent to each neighbour in that session.
     told: BTreeMap<NodeId, TreeReport>,
     /// The top, and this node's hops to it. `None` while no neighbour leads there.
     route_to_top: Option<(NodeId, u8)>,

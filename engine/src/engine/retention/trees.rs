@@ -130,7 +130,7 @@ impl Trees {
         self.tree(scope).is_some_and(|tree| !tree.has_told(peer, &tree_report))
     }
 
-    /// The tree report for a report that the peer is about to get. `None` unless the peer takes part in a tree.
+    /// The part about the tree in a report that the peer is about to get. `None` unless the peer takes part in a tree.
     pub(super) fn take_tree_report(
         &mut self,
         cx: &Context<'_, impl Document>,

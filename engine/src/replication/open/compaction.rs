@@ -1,14 +1,14 @@
 //! Replaces old changes in memory with a snapshot. The stored log is unchanged.
 //!
 //! A change concurrent with the snapshot needs an earlier one. Up to six are kept at growing distances, so its cost
-//! depends on its lateness, not on the history's length.
+//! depends on how far back its parents are, not on the history's length.
 //!
 //! Snapshots are stored in numbered slots. Slot 0 holds the latest one. The other six form three pairs, by default with
 //! distances of 512, 8,192 and 131,072 changes. Whenever the start of the log passes a multiple of a pair's distance,
 //! the snapshot also goes into one slot of that pair.
 //!
 //! For example, a compaction that moves the start from 480 to 544 passes 512, and writes slots 0 and 2. The one that
-//! passes 1,024 writes slots 0 and 1, so slot 2 still serves a change that is 500 changes late.
+//! passes 1,024 writes slots 0 and 1, so slot 2 still serves a change whose parent is 500 changes back.
 //!
 //! A compaction has three steps. `compact` chooses the cut, a job builds the snapshot, and `on_compacted` shortens the
 //! log in memory and stores the snapshot.
@@ -158,7 +158,7 @@ impl Compaction {
         self.removals(key, if was_never_due { 0 } else { log.len() })
     }
 
-    /// Removes all snapshots and the image, whatever the length of the log.
+    /// Removes all snapshots and the state image, whatever the length of the log.
     pub(crate) fn all_removals(self, key: DocKey) -> impl Iterator<Item = Write> {
         self.removals(key, usize::MAX).chain([Image::removal(&key)])
     }

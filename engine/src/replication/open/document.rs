@@ -88,7 +88,7 @@ pub(crate) struct OpenDocument<D> {
 
     /// Whether loads must ignore snapshots and read the whole log, as when a change does not descend from the snapshot.
     pub(super) needs_whole_log: bool,
-    /// The image of the snapshot or base snapshot, from its lookup until the content is built.
+    /// The state image of the snapshot or base snapshot, from its lookup until the content is built.
     pub(super) image: Image,
     /// The next load must begin at a snapshot before this log index, because a peer's change needs older history.
     pub(super) start_before: Option<usize>,
@@ -216,7 +216,7 @@ impl<D: Document> OpenDocument<D> {
         !self.waiters.is_empty() || !self.incoming.is_empty() || !self.tasks.is_empty() || self.wants_content
     }
 
-    /// Whether the next load reads the image. Only a load of the content has use for it.
+    /// Whether the next load reads the state image. Only a load of the content has use for it.
     pub(super) fn looks_up_image(&self) -> bool {
         !self.needs_whole_log && (self.wants_content || !self.waiters.is_empty())
     }

@@ -1,8 +1,8 @@
-//! Loads a document: its snapshot and image, then its rows, then its log, and its content if that is wanted.
+//! Loads a document: its snapshot and state image, then its rows, then its log, and its content if that is wanted.
 //!
 //! | Step | Runs in | Ends in |
 //! |---|---|---|
-//! | read the snapshots and the image, if there may be any | storage | [`Documents::on_snapshot_loaded`] |
+//! | read the snapshots and the state image, if there may be any | storage | [`Documents::on_snapshot_loaded`] |
 //! | read the changes after the chosen snapshot | storage | [`Documents::on_rows_loaded`] |
 //! | decode them into a log | a job | [`Documents::on_log_decoded`] |
 //! | apply them, and verify the new ones | a job | [`Documents::on_content_built`] |
@@ -14,7 +14,7 @@
 //! | Field | Set when | The load then |
 //! |---|---|---|
 //! | `start_before` | a change needs history from before the current cut | takes an earlier snapshot |
-//! | `needs_whole_log` | a snapshot has not sufficed | ignores snapshots and the image |
+//! | `needs_whole_log` | a snapshot has not sufficed | ignores snapshots and the state image |
 
 use bytes::Bytes;
 
@@ -81,7 +81,7 @@ impl<D: Document> Documents<D> {
         false
     }
 
-    /// Requests the snapshots and the image if the load can use them, and otherwise all changes at once.
+    /// Requests the snapshots and the state image if the load can use them, and otherwise all changes at once.
     fn start_load(&mut self, store: &mut Store, key: DocKey) {
         sometimes!("loaded");
         let record = store.index().record(&key);

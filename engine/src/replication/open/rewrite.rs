@@ -79,7 +79,7 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// Removes the document's changes, snapshots and image. The caller must then stage or remove the record.
+    /// Removes the document's changes, snapshots and state image. The caller must then stage or remove the record.
     pub(crate) fn clear(&mut self, store: &mut Store, key: DocKey, clearance: Clearance) {
         // The copy and the removal share a batch.
         if let Clearance::Kept(rows) | Clearance::Discarded(rows) = clearance {
@@ -91,7 +91,7 @@ impl<D: Document> Documents<D> {
             store.remove_rows(&key, record.base.rows().start..record.changes);
         }
 
-        // Without a record, the length of the log is unknown, so any snapshot or image may exist.
+        // Without a record, the length of the log is unknown, so any snapshot or state image may exist.
         let may_have_image = record.as_ref().is_none_or(|record| record.changes > 1 || record.base.changes > 0);
         if D::COMPACTS && may_have_image {
             store.write(Image::removal(&key));
@@ -145,8 +145,8 @@ impl<D: Document> Documents<D> {
         let changes_left = (record.changes - base.rank.changes) as usize;
         store.extend(self.compaction.removals_beyond(key, changes_left, record.changes as usize));
 
-        // A document has one image, which must fit the point where loads begin. In these two cases that is the base
-        // snapshot. Otherwise it is probably a later snapshot, whose image stays.
+        // A document has one state image, which must fit the point where loads begin. In these two cases that is the
+        // base snapshot. Otherwise it is probably a later snapshot, whose state image stays.
         let changes_before = (record.changes - record.base.changes) as usize;
         let was_too_short_for_snapshot = changes_before < self.compaction.after;
         let has_only_recent_changes = changes_left <= self.compaction.kept;

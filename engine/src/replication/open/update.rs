@@ -1,7 +1,7 @@
 //! The computations that build a document in memory. They are pure, so a driver may run them on another thread.
 //!
-//! [`DecodeLog`] turns stored rows into a log. [`ContentUpdate`] applies the changes, which gives the content. Its
-//! `trusted` changes have passed their trial, and its `candidates` have yet to.
+//! [`DecodeLog`] turns stored rows into a log. [`ContentUpdate`] applies the changes, which gives the content. It
+//! trusts the changes that have passed their trial, and the others are the candidates for one.
 //!
 //! Without content in memory, an update tries the cheapest way first:
 //!
@@ -9,8 +9,8 @@
 //! 2. Decode the snapshot itself, and judge each change.
 //! 3. After [`NotBuilt::NeedsWholeLog`], the caller retries without the snapshot.
 //!
-//! While it has the content, the job may also compact it into a new snapshot, take a new image, and prepare the first
-//! waiting request.
+//! While it has the content, the job may also compact it into a new snapshot, take a new state image, and prepare the
+//! first waiting request.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

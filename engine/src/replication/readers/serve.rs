@@ -4,7 +4,7 @@
 //! responder keeps no state between windows. There are two kinds of request:
 //!
 //! - For a range of keys, the responder loads the rows once, and sends them as they are stored.
-//! - For documents, the peer names the heads that it holds. Each document has up to two [stages](ServeStep). A
+//! - For documents, the peer names the heads that it holds. Each document has up to two [steps](ServeStep). A
 //!   [`LogScan`] reads the log backwards, one page with each load, to find the changes that the peer lacks. Then the
 //!   responder loads and sends those. The cursor lists the unsent ones, so each log is scanned once.
 //!

@@ -5,7 +5,7 @@
 //!
 //! | Step | Ends in |
 //! |---|---|
-//! | load the snapshot and the image, if the document may have any | [`Versions::on_snapshot_loaded`] |
+//! | load the snapshot and the state image, if the document may have any | [`Versions::on_snapshot_loaded`] |
 //! | load the changes after the snapshot | [`Versions::on_loaded`] |
 //! | run the job | [`Versions::on_built`], which answers or loads again |
 //!

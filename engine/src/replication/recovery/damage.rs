@@ -10,9 +10,8 @@
 //!
 //! A store can also lose commits without knowing what they wrote. Each document from before them is then *doubtful*: it
 //! looks intact, but a lost commit may have changed or deleted it. It gets a damage entry too, and each scope gets one
-//! more for the documents that only the lost commits held. A full sync with a witness ends these entries. A *witness*
-//! is a peer that fetched this node's data before, and has no doubts itself. Otherwise they stay until a witness
-//! connects, or an operator dismisses them.
+//! more for the documents that only the lost commits held. These entries stay until an operator dismisses them, or
+//! until a full sync with a *witness*: a peer that fetched this node's data before, and has no doubts itself.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;

@@ -1,7 +1,7 @@
-//! Keeps a replaced log verbatim, until each of its writes is present, replayed or dismissed.
+//! Keeps the old log that a rebuild has replaced, verbatim, until each of its writes is present, replayed or dismissed.
 //!
 //! The batch of a [rebuild](super::rebuild) moves the rows to other keys, so they take no more room than before. Each
-//! kept log belongs to an [unplaced edit](super::unplaced), which an operator can see, and goes with it.
+//! old log belongs to an [unplaced edit](super::unplaced), which an operator can see, and goes with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -47,7 +47,7 @@ pub(super) struct KeptActor {
     pub(super) is_purged: bool,
 }
 
-/// The job that prepares the replay of a kept log.
+/// The job that prepares the replay of a old log.
 #[derive(Debug)]
 pub(crate) struct OpenKept {
     pub(super) key: DocKey,

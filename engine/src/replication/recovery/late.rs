@@ -1,6 +1,6 @@
 //! Handles changes and base snapshots that conflict with trimmed or purged history.
 //!
-//! A node rejects a change that does not follow its base snapshot and replies with its
+//! A node refuses a change that does not follow its base snapshot, and replies with its
 //! [`Rank`](crate::replication::Rank). The lower-ranked node adopts the other's base snapshot. Ranks only rise, so they
 //! converge. Equal base snapshots admit the same changes.
 

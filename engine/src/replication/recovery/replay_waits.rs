@@ -32,7 +32,7 @@ pub(super) struct ReplayWaits {
 struct ReplayWait {
     until: Instant,
     entries: BTreeSet<u64>,
-    /// One of the `entries`, if its replay waits for its kept log, or for a slice to be stored.
+    /// One of the `entries`, if its replay waits for its old log, or for a slice to be stored.
     paused: Option<u64>,
 }
 

@@ -1,8 +1,8 @@
 //! Checks that a document reads as its log says.
 //!
-//! Reads come from a snapshot, an image or the cache. If one is wrong, a node serves another value than its peers under
-//! equal heads, and repair sees nothing. So the scrub reads each long or cached document as a client would, builds it
-//! again from its stored changes alone, and compares the two. If they differ, it drops all three.
+//! Reads come from a snapshot, a state image or the cache. If one is wrong, a node serves another value than its peers
+//! under equal heads, and repair sees nothing. So the scrub reads each long or cached document as a client would,
+//! builds it again from its stored changes alone, and compares the two. If they differ, it drops all three.
 
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -108,7 +108,7 @@ impl Scrub {
         None
     }
 
-    /// Starts on the next long or cached document. Others have no snapshot or image that could be wrong.
+    /// Starts on the next long or cached document. Others have no snapshot or state image that could be wrong.
     fn next(&mut self, cx: &mut RecoveryContext<'_, impl Document>, has_room: bool, now: Instant) -> Option<DocKey> {
         let rest = (self.after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         self.after = cx.retained.first_long_in(rest).into_iter().chain(cx.open.first_in(rest)).min();

@@ -1,7 +1,7 @@
 //! The edits that build on trimmed or purged history, from their rebuild until each is replayed or dismissed.
 //!
 //! ```text
-//!  rebuild --> pending --full sync--> load the kept log --> replay a slice --> removed
+//!  rebuild --> pending --full sync--> load the old log ---> replay a slice --> removed
 //!               |  ^                                          |     ^    |        ^
 //!               '--' wait for the author                      '-----'    '---> listed
 //!                                                          once it is durable
@@ -12,6 +12,8 @@
 //! | [`entry`] | one entry and its row |
 //! | [`placement`] | decides an entry's next step, and what this node may write |
 //! | [`legacy`] | finishes the replays that earlier releases have left pending |
+//!
+//! A long replay writes its changes in several slices. Each waits until the one before it is durable.
 //!
 //! A new state of an entry takes effect once it is durable. Meanwhile, requests for its document
 //! [wait](super::replay_waits) if the entry has edits of this node.
@@ -55,7 +57,7 @@ pub(crate) struct UnplacedEdits {
     outdated: BTreeSet<u64>,
     /// The dismissed entries whose removal awaits storage. They return if the disk refuses it.
     dismissed: BTreeMap<u64, UnplacedEntry>,
-    /// The replays that wait for their next slice. `None` if the kept log is unusable.
+    /// The replays that wait for their next slice. `None` if the old log is unusable.
     replays: BTreeMap<u64, Option<Box<Replay>>>,
     /// For each entry that awaits an author, the document's index position at the last comparison.
     compared: BTreeMap<u64, u64>,
@@ -167,7 +169,7 @@ impl UnplacedEdits {
         self.retry(cx, number);
     }
 
-    /// Removes an entry with its kept log. Each of its writes must be present, replayed or dismissed.
+    /// Removes an entry with its old log. Each of its writes must be present, replayed or dismissed.
     fn release(&mut self, store: &mut Store, entry: &UnplacedEntry) {
         store.extend(entry.edits.extension.log.iter().flat_map(|log| log.removals()));
         self.save(store, entry.number, None);

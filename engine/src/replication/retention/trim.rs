@@ -105,7 +105,7 @@ struct NextBase {
     base: Base,
     /// The base snapshot is valid for changes that build on a higher counter than this.
     last_replaced_op: u64,
-    /// The image for loads that begin at the base snapshot.
+    /// The state image for loads that begin at the base snapshot.
     image: Option<Image>,
 }
 

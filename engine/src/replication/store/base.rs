@@ -3,9 +3,8 @@
 //! Two nodes may trim a document differently. Each [`Base`] therefore has a *rank*, by which all nodes order them
 //! alike.
 //!
-//! Its parts occupy the rows just before the first retained change, so loads and repairs handle them like changes.
-//!
-//! It is encoded and split into parts of this form:
+//! A base snapshot is encoded and split into parts. They occupy the rows just before the first retained change, so
+//! loads and repairs handle them like changes. Each part has this form:
 //!
 //! ```text
 //! "knot-base" | rank | index of the part | payload

@@ -1,8 +1,8 @@
 //! Write batches and their completions.
 //!
-//! Writes collect in the open batch. A flush hands that batch to the driver, which reports it as durable or refused.
-//! Until then, a batch is pending. Batches become durable in order. A refusal discards all pending batches, and raises
-//! the `epoch`.
+//! Writes collect in the open batch, and to *stage* a row is to add it there. A flush hands that batch to the driver,
+//! which reports it as durable or refused. Until then, a batch is pending. Batches become durable in order. A refusal
+//! discards all pending batches, and raises the `epoch`.
 //!
 //! A batch may build on earlier ones. So once storage has refused a batch, it refuses the rest of that epoch too.
 //!

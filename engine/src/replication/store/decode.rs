@@ -151,7 +151,7 @@ impl Chunks {
         }
     }
 
-    /// The content, if all candidates pass their trial and `start` has its image; see [`Document::load_quickly`].
+    /// The content, if all candidates pass their trial and `start` has its state image; see [`Document::load_quickly`].
     pub(crate) fn load_quickly<D: Document>(
         &self,
         id: &DocumentId,

@@ -101,13 +101,13 @@ pub(crate) struct DurableEdit {
 /// Which part receives the rows of a load. A part with more to remember keeps that under the [`LoadId`].
 #[derive(Debug)]
 pub(crate) enum LoadPurpose {
-    /// The snapshots and the image of a document that is being opened.
+    /// The snapshots and the state image of a document that is being opened.
     Snapshot(DocKey),
     /// The changes of such a document, after this snapshot if there is one.
     Open(DocKey, Option<Box<Snapshot>>),
     /// A page of changes, for a history listing.
     History,
-    /// The snapshot and the image for a read of an earlier version.
+    /// The snapshot and the state image for a read of an earlier version.
     VersionSnapshot,
     /// The changes for such a read.
     Version,

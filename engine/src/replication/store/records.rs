@@ -13,7 +13,7 @@
 //!
 //! A document can have several snapshots, each in a numbered slot; slot 0 holds the latest.
 //!
-//! A document's snapshots and its image are neighbours in key order, so one range query can read several of them:
+//! A document's snapshots and its state image are neighbours in key order, so one range query can read several of them:
 //!
 //! ```text
 //! snapshot/KEY        slot 0
@@ -359,7 +359,7 @@ impl Snapshot {
         Query { end: Self::key(key, 1), ..Self::query_all(key) }
     }
 
-    /// Reads the snapshots of all slots, and the image.
+    /// Reads the snapshots of all slots, and the state image.
     pub(crate) fn query_all(key: &DocKey) -> Query {
         let start = Self::key(key, 0);
         let end = prefix_end(&start).unwrap_or_default().into();
@@ -417,16 +417,16 @@ impl Snapshot {
 /// A snapshot or base snapshot in a form that is quick to decode, from [`Document::take_image`]. It is empty if there
 /// is none.
 ///
-/// A document has at most one image. Its checksum covers the snapshot or base snapshot that it was built on, so a load
-/// recognises an outdated image and ignores it.
+/// A document has at most one state image. Its checksum covers the snapshot or base snapshot that it was built on, so a
+/// load recognises an outdated state image and ignores it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image(pub(crate) Bytes);
 
 impl Image {
-    /// A smaller snapshot is so quick to decode that its image is not worth a row.
+    /// A smaller snapshot is so quick to decode that its state image is not worth a row.
     const BYTES_MIN: usize = 1_024;
 
-    /// Takes the document's image. Returns `None` unless a new image would speed up later loads.
+    /// Takes the document's state image. Returns `None` unless a new state image would speed up later loads.
     pub(crate) fn from_document(document: &mut impl Document, faults: Faults) -> Option<Self> {
         // A simulation can treat every document as a large one.
         let bytes_min = if faults.prepares_all() { 0 } else { Self::BYTES_MIN };
@@ -450,7 +450,7 @@ impl Image {
         Write { table: Table::Meta, key: Self::key(key), value: None }
     }
 
-    /// Removes the image's row from the rows of a document's snapshots.
+    /// Removes the state image's row from the rows of a document's snapshots.
     pub(crate) fn take(key: &DocKey, entries: &mut Vec<(Bytes, Bytes)>) -> Option<Self> {
         let wanted = Self::key(key);
         let at = entries.iter().position(|(found, _)| *found == wanted)?;

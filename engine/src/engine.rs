@@ -1,7 +1,8 @@
 //! The engine's core loop: `handle_*` in, `poll` out.
 //!
-//! A driver calls a `handle_*` method or makes a request, drains [`Engine::poll`], and sleeps until
-//! [`Engine::poll_deadline`]. Bad input from a peer results in a counter, a closed session or an event, never an error.
+//! The engine does no I/O. The program that does it, the driver, calls a `handle_*` method or makes a request, drains
+//! [`Engine::poll`], and sleeps until [`Engine::poll_deadline`]. Bad input from a peer results in a counter, a closed
+//! session or an event, never an error.
 //!
 //! Each call passes its input to one part of the engine, and ends in `settle`. That routes the events which the parts
 //! have queued for each other, until none is left. `docs/contribute/terms.md` lists the words that the parts share.

@@ -1,18 +1,45 @@
-//! The replica: one node's copy of the documents of its scopes.
+//! The replica: one node's copy of the documents. It has two scopes: the global documents, and those of its zone.
 //!
-//! A document is a graph of immutable changes, and the stored changes are the source of truth. The protocols that move
-//! them between nodes are in [`crate::engine`]. `docs/contribute/terms.md` lists the words that the modules share.
+//! A document is a graph of immutable changes. Each names the changes that it depends on, and its actor, which is the
+//! id of its author. The stored changes are the source of truth. The protocols that move them between nodes are in
+//! [`crate::engine`]. `docs/contribute/terms.md` lists the words that the modules share.
 //!
 //! A document exists in three forms, from the cheapest to the most costly:
 //!
 //! | Form | Holds | In memory | Suffices to |
 //! |---|---|---|---|
-//! | *record* | the document's name and heads, which are its latest changes | always, in the index | list it, and compare it with a peer's |
+//! | *record* | the document's name and heads, which are its latest changes | always; all records form the index | list it, and compare it with a peer's |
 //! | *log* | the hash, actor and dependencies of each change | on demand | accept a peer's change |
 //! | *content* | the result of applying the changes | on demand | read and edit it |
 //!
-//! The replica does no I/O and no slow work. It asks the driver to load rows, to write a *batch* of rows, and to run
-//! *jobs*: pure computations that may run on another thread. The result of a job is its *verdict*.
+//! The replica does no I/O and no slow work. It leaves both to the engine's driver, which it asks to load rows from the
+//! key-value store, to write a *batch* of rows atomically, and to run *jobs*: pure computations that may run on another
+//! thread. The result of a job is its *verdict*.
+//!
+//! # One PATCH
+//!
+//! 1. [`Replica::edit`] checks the limits, and puts the edit into the document's [queue](open::queue) of requests.
+//! 2. [`Replica::advance`] works through that queue. If the content is not in memory, [`open::load`] reads the rows,
+//!    and a job applies them. For a large edit, a job also [prepares](open::prepare) the operations.
+//! 3. `replica::changes` has [`open::edit`] test the preconditions. The [document](crate::documents) then turns the
+//!    patch into a change.
+//! 4. [`open::append`] adds the change to the log. It puts the change and the new record into the next
+//!    [batch](store::batch).
+//! 5. The driver writes the batch, and [`Replica::handle_persisted`] enters the record into the [index](store::index).
+//!    Only now can clients and peers see the change.
+//! 6. The replica's queue of results, its [outbox](store::outbox), returns [`Effect::Durable`], on which the engine
+//!    pushes the change and answers.
+//!
+//! On a peer, [`Replica::receive`] queues the change, and [`open::admit`] passes it through the *gate*, which checks
+//! its metadata against the log. Steps 4 and 5 follow. The peer applies the change only when it needs the content. That
+//! first application is the change's *trial*. A change that fails the gate or its trial is quarantined: it stays in the
+//! log, but has no effect on the value.
+//!
+//! # One late edit
+//!
+//! [`retention`] *trims* a document once every member holds its old changes: it replaces them with a [base
+//! snapshot](store::base), which is the document's state after them. A change that depends on trimmed history can then
+//! no longer be merged. It is a *late edit*, and [`recovery`] follows one from its refusal to its replay.
 //!
 //! # Parts
 //!
@@ -20,13 +47,13 @@
 //!
 //! | Part | Owns |
 //! |---|---|
-//! | [`store`] | the row formats, the batches, the index and its sums, and the outbox of effects |
+//! | [`store`] | the row formats, the batches, the index and its digests, and the outbox |
 //! | [`open`] | the documents in memory, their state machine and their queues |
 //! | [`readers`] | repair responses, history listings, earlier versions and Automerge files |
 //! | [`rebase`] | nothing; it makes a client's edit on the version that the client has read |
-//! | [`retention`] | stability rounds, expiry, trimming and purging |
-//! | [`recovery`] | rebuilds, unplaced edits and their replay, healing, and the scrub |
-//! | [`leaf`] | a leaf's unsent changes, and its transfers |
+//! | [`retention`] | the proof of what all members hold, trimming, and the purging of deleted documents |
+//! | [`recovery`] | late edits and their replay, the healing of damage, and the background check for it |
+//! | [`leaf`] | the changes that a replica outside the cluster has yet to send |
 //! | [`archive`] | nothing; it converts rows to the entries of a backup |
 //! | [`replica`] | the parts; it routes requests, rows, verdicts and completions between them |
 //!
@@ -49,30 +76,6 @@
 //! | `leaf` | the counts of unsent changes |
 //! | `archive` | the rows of a restored store |
 //! | `replica` | the node record and the member list |
-//!
-//! # One PATCH
-//!
-//! 1. [`Replica::edit`] checks the limits, and puts the edit into the document's [queue](open::queue) of requests.
-//! 2. [`Replica::advance`] works through that queue. If the content is not in memory, [`open::load`] reads the rows,
-//!    and a job applies them. For a large edit, a job also [prepares](open::prepare) the operations.
-//! 3. `replica::changes` has [`open::edit`] test the preconditions. The [document](crate::documents) then turns the
-//!    patch into a change.
-//! 4. [`open::append`] adds the change to the log. It puts the change and the new record into the open
-//!    [batch](store::batch).
-//! 5. The driver writes the batch, and [`Replica::handle_persisted`] enters the record into the [index](store::index).
-//!    Only now can clients and peers see the change.
-//! 6. The [outbox](store::outbox) returns [`Effect::Durable`], on which the engine pushes the change and answers.
-//!
-//! On a peer, [`Replica::receive`] queues the change, and [`open::admit`] passes it through the *gate*, which checks
-//! its metadata against the log. Steps 4 and 5 follow. The peer applies the change only when it needs the content. That
-//! first application is the change's *trial*. A change that fails the gate or its trial is quarantined: it stays in the
-//! log, but has no effect on the value.
-//!
-//! # One late edit
-//!
-//! [`retention`] *trims* a document once every member holds its old changes: it replaces them with a [base
-//! snapshot](store::base). A change that depends on trimmed history can then no longer be merged. It is a *late edit*,
-//! and [`recovery`] follows one from its refusal to its replay.
 
 pub mod archive;
 mod leaf;

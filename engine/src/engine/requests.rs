@@ -50,7 +50,7 @@ impl<D: Document> Engine<D> {
 
         let edit = QueuedEdit { id, request: Arc::new(request), options, wall, clock: agreed_wall };
         if keeps_deadline && self.replica.is_overdue(&edit.request.document, now) {
-            // The edit would inherit a deadline that has passed. Expiry may hold it back to delete the document first.
+            // The edit would inherit a deadline that has passed. Expiry may delay it, to delete the document first.
             self.run_expiry(expiry::InEvent::OverdueEdit(Box::new(edit)), now);
         } else {
             self.replica.edit(edit, now, &mut self.stats);

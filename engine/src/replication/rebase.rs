@@ -1,4 +1,4 @@
-//! Rebuilds the version that a client has edited, and makes its edit there. Runs off the engine's task.
+//! Reconstructs the version that a client has edited, and makes its edit there. Runs off the engine's task.
 //!
 //! A client can name the version that it has read, which is the *base* of its edit. Such an edit takes up to three
 //! steps:

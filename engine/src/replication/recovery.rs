@@ -10,7 +10,7 @@
 //! # One late edit
 //!
 //! The cluster trims only what all members hold, but it does not wait for a retired member. Here, an operator has
-//! retired server B, which was partitioned and kept writing. A has since replaced the changes 1 to 4 with a base
+//! retired server B, which was partitioned and kept writing. Server A has since replaced the changes 1 to 4 with a base
 //! snapshot.
 //!
 //! ```text
@@ -38,7 +38,7 @@
 //!    until an operator applies or dismisses it.
 //!
 //! Two smaller modules serve these steps. [`losers`] adds entries for the writes that had lost a conflict, and
-//! [`dropped`] lets a client that still waits for `x` get its causal token.
+//! [`dropped`] remembers `x` for a client that still waits for the answer to it.
 
 pub(crate) mod damage;
 pub(crate) mod dropped;

@@ -108,7 +108,7 @@ impl Announcements {
         cx.send(session, &Frame::Roots(roots));
     }
 
-    /// When the first root that was held back becomes stable, and so goes to all peers.
+    /// When the first root that was delayed becomes stable, and so goes to all peers.
     pub(super) const fn deferred_until(&self) -> Option<Instant> {
         self.deferred_until
     }

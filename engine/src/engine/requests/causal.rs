@@ -76,7 +76,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Whether a read may lack a write that this node has acknowledged with an empty token. A leaf issues only such
-    /// tokens, and does not hold back reads while a full disk refuses a replay.
+    /// tokens, and does not delay reads while a full disk refuses a replay.
     #[doc(hidden)]
     #[must_use]
     pub fn may_lack_uncovered_writes(&self) -> bool {

@@ -21,7 +21,7 @@ impl<D: Document> Engine<D> {
             let reports_name_members = self.retainer.knows_awaited(&self.membership, &self.replica, now);
             let is_down = |node: &NodeId| self.departures().get(node).is_some();
             // In a large cluster, the reports of stability rounds only sum the members up. Then only those that are
-            // down are known to hold the round back.
+            // down are known to delay the round.
             status.held_back_by.retain(|node| members.contains(node) && (reports_name_members || is_down(node)));
             if status.held_back_by.is_empty() {
                 status.held_back = Duration::ZERO;

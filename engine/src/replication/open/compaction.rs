@@ -77,7 +77,7 @@ impl DueCompaction {
             Self::Heavy { kept, kept_min } => (kept, kept_min),
         };
 
-        // A late change among the kept ones holds the cut back to where its author was, and every load would apply all
+        // A concurrent change among the kept ones keeps the cut where its author was, and every load would apply all
         // the work since then. In that case, keep fewer.
         let fewer = |kept: &usize| (*kept > kept_min).then(|| (kept / 2).max(kept_min));
         let work_left_max = log.work().total - log.work().total / WORK_REPLACED_SHARE;

@@ -1,7 +1,7 @@
 //! Lets a client's next edit continue the branch of its last one.
 //!
-//! Rebuilding a branch takes time in proportion to its length. A long series of edits would thus take quadratic time,
-//! so the driver may keep the branch, and needs only the changes that the log has gained since.
+//! Reconstructing a branch takes time in proportion to its length. A long series of edits would thus take quadratic
+//! time, so the driver may keep the branch, and needs only the changes that the log has gained since.
 
 use std::sync::Arc;
 
@@ -59,7 +59,7 @@ impl Rebase {
 }
 
 impl StoredDocument {
-    /// Makes an edit on a kept branch. Returns `None` if the branch must be rebuilt.
+    /// Makes an edit on a kept branch. Returns `None` if the branch must be reconstructed.
     pub(super) fn continue_branch(&self, scan: Scan<'_>, kept: Continuation, edit: &BasedEdit) -> Option<Rebase> {
         let Continuation { branch, trunk, read_until } = kept;
 

@@ -11,7 +11,7 @@ use crate::documents::ChangeHeader;
 use crate::identity::ChangeHash;
 use crate::replication::store::index::etag;
 
-/// How many mixes one search tries. That covers two concurrent runs of 500 changes each.
+/// How many mixes one search tries. That covers two concurrent chains of 500 changes each.
 const MIXES_MAX: usize = 1 << 18;
 
 /// A version of the log, which moves by one change at a time. It names changes by their index.

@@ -78,13 +78,13 @@ impl Rebuild {
         let nobody = &BTreeSet::new();
         match &self.cause {
             Cause::Damage(snapshot) => Ok(self.salvage::<D>(root, snapshot.as_deref())),
-            Cause::Purged(actors, _) => self.rebase::<D>(root, None, &[], actors).ok_or(NotRebuilt::Damaged),
+            Cause::Purged(actors, _) => self.keep_acceptable::<D>(root, None, &[], actors).ok_or(NotRebuilt::Damaged),
             Cause::Base(base, _) => {
                 // A base snapshot that cannot be read must not replace anything.
                 let mut document: D =
                     content_at(&self.genesis, Some(&base.snapshot)).map_err(|_| NotRebuilt::Unusable)?;
                 document.value();
-                self.rebase::<D>(root, Some(base), &document.conflicts(), nobody).ok_or(NotRebuilt::Damaged)
+                self.keep_acceptable::<D>(root, Some(base), &document.conflicts(), nobody).ok_or(NotRebuilt::Damaged)
             }
             Cause::Discard(listing, _) => {
                 Ok(Rebuilt { refused: listing.list(&self.rows), ..self.admit::<D>(root, None, &[], &[], nobody) })
@@ -116,7 +116,7 @@ impl Rebuild {
     }
 
     /// `known` are the conflicts of `base`. Returns `None` if the old log is damaged.
-    fn rebase<D: Document>(
+    fn keep_acceptable<D: Document>(
         &self,
         root: &ChangeHash,
         base: Option<&Base>,

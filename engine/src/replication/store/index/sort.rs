@@ -39,7 +39,7 @@ impl Sorter {
         self.pairs.iter().map(|(_, number)| *number)
     }
 
-    /// The runs of entries with equal first words.
+    /// The groups of entries with equal first words.
     pub(super) fn groups(&self) -> impl Iterator<Item = (u64, impl Iterator<Item = EntryNumber>)> {
         let groups = self.pairs.chunk_by(|(one, _), (other, _)| one == other);
         groups.map(|group| (group[0].0, group.iter().map(|(_, number)| *number)))

@@ -14,7 +14,7 @@ struct Model {
     hidden: BTreeSet<DocKey>,
 }
 
-struct Run {
+struct Trace {
     index: Index,
     model: Model,
     random: Random,
@@ -25,7 +25,7 @@ fn scopes() -> [Scope; 2] {
     [Scope::Global, Scope::Zone("au".into())]
 }
 
-impl Run {
+impl Trace {
     fn new(seed: u8) -> Self {
         let index = Index::new(SECRET, DocumentRecords::default(), Faults::default());
         Self { index, model: Model::default(), random: Random::new(&[seed; 32], "index"), sequence: 0 }
@@ -227,7 +227,7 @@ impl Model {
 #[test]
 fn the_index_agrees_with_a_plain_model_while_it_grows_restarts_and_empties() {
     for seed in 0..sampled(4) {
-        let (mut run, mut most) = (Run::new(seed), 0);
+        let (mut run, mut most) = (Trace::new(seed), 0);
         for updates in [15, 8, 0, 12, 0, 0] {
             // The checks take most of the time. A sample has fewer, among as many steps and restarts.
             for _ in 0..sampled(50) {
@@ -245,9 +245,9 @@ fn the_index_agrees_with_a_plain_model_while_it_grows_restarts_and_empties() {
 
 #[test]
 fn a_record_with_another_id_replaces_the_old_name() {
-    let mut run = Run::new(9);
+    let mut run = Trace::new(9);
     let [old, new] = ["a", "notes"].map(|collection| DocumentId::new(Scope::Global, collection, collection).unwrap());
-    let key = Run::key(&new);
+    let key = Trace::key(&new);
     for id in [old, new] {
         let record = DocumentRecord { deleted: false, ..run.record(id) };
         run.index.update(key, record.clone());
@@ -259,7 +259,7 @@ fn a_record_with_another_id_replaces_the_old_name() {
 /// A planted bug repeats sequence numbers. The feed then loses documents, but the index must not fail.
 #[test]
 fn documents_with_equal_sequence_numbers_can_be_found_and_removed() {
-    let mut run = Run::new(10);
+    let mut run = Trace::new(10);
     for step in 0..3_000 {
         run.sequence = run.random.below(40);
         run.step(10);
@@ -276,7 +276,7 @@ fn documents_with_equal_sequence_numbers_can_be_found_and_removed() {
 
 #[test]
 fn keys_and_etags_are_those_of_earlier_releases() {
-    let mut run = Run::new(11);
+    let mut run = Trace::new(11);
     run.index.add_scope(Scope::Global);
     for id in scopes().map(|scope| DocumentId::new(scope, "notes", "one").unwrap()) {
         let [tag, name] =

@@ -59,7 +59,8 @@ pub(in crate::replication) struct ScannedLog {
 }
 
 impl ScannedLog {
-    /// The changes outside quarantine. The descendants of a quarantined change are quarantined too, so none lacks a parent.
+    /// The changes outside quarantine. The descendants of a quarantined change are quarantined too, so none lacks a
+    /// parent.
     pub(in crate::replication) fn applied(&self) -> Vec<Authored> {
         let changes = self.stored.changes.iter().zip(&self.stored.headers);
         let applied = changes.filter(|(change, _)| self.log.quarantined(change.order as usize).is_none());
@@ -114,7 +115,8 @@ impl StoredDocument {
         catch_unwind(AssertUnwindSafe(|| document.value())).ok()
     }
 
-    /// Whether some retained change has given the document a deadline, so that the cluster may have deleted it by itself.
+    /// Whether some retained change has given the document a deadline, so that the cluster may have deleted it by
+    /// itself.
     pub fn may_have_expired<D: Document>(&self, scan: Scan<'_>) -> bool {
         self.whole_log::<D>(scan)
             .is_some_and(|whole| whole.stored.changes.iter().any(|change| D::lifetime(&change.chunk).is_some()))
@@ -126,7 +128,7 @@ impl StoredDocument {
         Some(Duration::from_millis(self.record.as_ref()?.deadline()?.full_ms))
     }
 
-    /// About `bytes_max` of the stored changes from position `first` on, and the position of the next one, if any is left.
+    /// About `bytes_max` of the stored changes from position `first` on, and the next position, if a change is left.
     pub(in crate::replication) fn page(
         &self,
         scan: Scan<'_>,

@@ -2,9 +2,9 @@
 //!
 //! An *accusation* is a peer's gossip that a member has left a probe unanswered, or has refused a connection.
 //!
-//! Each seed runs one check on a `ProbedPeers`: one real server among scripted peers. Its `silent` peers answer nothing,
-//! and its `ended` peer refuses connections. It records the server's pending dials in `tries`, and each change of a
-//! member's status in `changes`. Chances are per mille.
+//! Each seed runs one check on one real server among scripted peers. Its `silent` peers answer nothing, and its `ended`
+//! peer refuses connections. It records the server's pending dials in `tries`, and each change of a member's status in
+//! `changes`. Chances are per mille.
 
 use std::sync::Arc;
 use std::time::Duration;

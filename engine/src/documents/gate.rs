@@ -18,11 +18,11 @@
 //! may not have run the trial. A loser gets the reason [`Quarantine::SequenceGap`].
 //!
 //! Callers name a change by its index, which counts from the start of the full log. Inside a [`Log`], a change has a
-//! position instead: 0 is the genesis, and `i + 1` is the `i`th entry in memory. A change is live unless it is
+//! ordinal instead: 0 is the genesis, and `i + 1` is the `i`th entry in memory. A change is live unless it is
 //! quarantined.
 //!
 //! For example, a cut after 100 changes keeps entries for 2 of them, and drops 98. The next change has index 100 and
-//! position 3.
+//! ordinal 3.
 
 mod cut;
 mod deadlines;
@@ -65,9 +65,9 @@ pub enum Judgement {
 pub struct Log {
     genesis: ChangeHash,
     entries: Vec<LogEntry>,
-    /// Concatenated dependency positions. Position 0 is the genesis; `i + 1` is entry `i`.
+    /// Concatenated dependency ordinals. Ordinal 0 is the genesis; `i + 1` is entry `i`.
     deps: Vec<u32>,
-    /// The first bytes of each entry's hash, with its position.
+    /// The first bytes of each entry's hash, with its ordinal.
     by_hash: BTreeSet<([u8; 4], u32)>,
     authors: Vec<LogAuthor>,
     /// The indexes of `authors`, sorted by actor.
@@ -78,7 +78,7 @@ pub struct Log {
     dropped: usize,
     /// The number of leading entries that represent the cut.
     kept: usize,
-    /// The last position that does not descend from the whole cut.
+    /// The last ordinal that does not descend from the whole cut.
     last_concurrent: u32,
     /// A few changes before the cut, which repair names to find common history.
     landmarks: Vec<cut::Landmark>,
@@ -100,7 +100,7 @@ struct LogEntry {
     kind: ChangeKind,
     /// What the change does to the document's deadline.
     effect: DeadlineEffect,
-    /// The last position among it and its ancestors that has set or removed the deadline. Zero if none is known.
+    /// The last ordinal among it and its ancestors that has set or removed the deadline. Zero if none is known.
     decision: u32,
     /// What applying it costs; see [`work`].
     work: u32,
@@ -119,10 +119,10 @@ struct LogAuthor {
     has_seen: Option<BTreeSet<u32>>,
 }
 
-/// A set of positions, such as the ancestors of a change.
-enum PositionSet {
+/// A set of ordinals, such as the ancestors of a change.
+enum OrdinalSet {
     All,
-    /// One flag for each position.
+    /// One flag for each ordinal.
     Marked(Vec<bool>),
 }
 
@@ -130,7 +130,7 @@ enum PositionSet {
 struct Ancestry<'a> {
     log: &'a Log,
     deps: &'a [u32],
-    positions: OnceCell<PositionSet>,
+    ordinals: OnceCell<OrdinalSet>,
 }
 
 impl Log {
@@ -161,7 +161,7 @@ impl Log {
     /// If the change is a duplicate or lacks a dependency.
     pub fn push(&mut self, header: &ChangeHeader, quarantined: Option<Quarantine>) -> Vec<usize> {
         assert!(!self.contains(&header.hash), "change {} is in the log already", header.hash);
-        let deps = self.positions(&header.deps);
+        let deps = self.ordinals(&header.deps);
         assert!(deps.len() == header.deps.len(), "change {} is pushed before its dependencies", header.hash);
 
         // Of the valid changes with one actor and `seq`, only the one with the lowest hash stays live.
@@ -210,20 +210,20 @@ impl Log {
 
     /// Links a new entry into the graph, and sets its `deps_start` and `deps_len`.
     fn append(&mut self, entry: LogEntry, deps: Vec<u32>) {
-        let position = position_of(self.entries.len());
-        self.by_hash.insert((prefix_of(&entry.hash), position));
+        let ordinal = ordinal_of(self.entries.len());
+        self.by_hash.insert((prefix_of(&entry.hash), ordinal));
         if let Some(author) = self.authors.get_mut(entry.author as usize) {
             author.greatest_seq = author.greatest_seq.max(entry.seq);
         }
 
-        advance_heads(&mut self.heads, &deps, position);
+        advance_heads(&mut self.heads, &deps, ordinal);
         if entry.quarantined.is_none() {
-            advance_heads(&mut self.live_heads, &deps, position);
+            advance_heads(&mut self.live_heads, &deps, ordinal);
         }
 
         self.work.add(entry.work);
         self.entries.push(LogEntry { deps_start: to_u32(self.deps.len()), deps_len: to_u32(deps.len()), ..entry });
-        self.track_concurrent(position, &deps);
+        self.track_concurrent(ordinal, &deps);
         self.deps.extend(deps);
         assert_eq!(self.by_hash.len(), self.entries.len(), "each entry can be found by its hash");
     }
@@ -238,7 +238,7 @@ impl Log {
     /// Quarantines a change and its descendants. Returns the newly affected indexes.
     pub fn quarantine(&mut self, index: usize, why: Quarantine) -> Vec<usize> {
         let Some(in_memory) = index.checked_sub(self.dropped) else { return Vec::new() };
-        self.quarantine_with_descendants(&[position_of(in_memory)], why)
+        self.quarantine_with_descendants(&[ordinal_of(in_memory)], why)
     }
 
     /// The number of changes, including those before a cut but not the genesis.
@@ -280,13 +280,13 @@ impl Log {
     /// Whether the log holds the change, even in quarantine. It always holds the genesis.
     #[must_use]
     pub fn contains(&self, hash: &ChangeHash) -> bool {
-        self.position(hash).is_some()
+        self.ordinal(hash).is_some()
     }
 
     /// The index of a change. Returns `None` for the genesis or an unknown change.
     #[must_use]
     pub fn index_of(&self, hash: &ChangeHash) -> Option<usize> {
-        self.position(hash)?.checked_sub(1).map(|index| index as usize + self.dropped)
+        self.ordinal(hash)?.checked_sub(1).map(|index| index as usize + self.dropped)
     }
 
     /// The hash of the change at `index`; `None` if the log has no such entry.
@@ -312,7 +312,7 @@ impl Log {
     /// A log that begins at a cut lists only the changes after it.
     #[must_use]
     pub fn missing_from(&self, their_heads: &[ChangeHash]) -> Vec<usize> {
-        self.unreachable_from(&self.positions(their_heads)).into_iter().map(|index| index as usize).collect()
+        self.unreachable_from(&self.ordinals(their_heads)).into_iter().map(|index| index as usize).collect()
     }
 
     /// Whether the log contains all of `heads`.
@@ -326,14 +326,14 @@ impl Log {
     pub fn weight(&self) -> usize {
         const WORDS_PER_HASH: usize = 3;
         const ACTOR_ALLOCATION_BYTES: usize = 64;
-        let positions = self.deps.capacity()
+        let ordinals = self.deps.capacity()
             + WORDS_PER_HASH * self.by_hash.len()
             + self.by_actor.capacity()
             + self.heads.capacity()
             + self.live_heads.capacity();
         self.entries.capacity() * size_of::<LogEntry>()
             + self.authors.capacity() * (size_of::<LogAuthor>() + ACTOR_ALLOCATION_BYTES)
-            + positions * size_of::<u32>()
+            + ordinals * size_of::<u32>()
     }
 
     pub(crate) const fn genesis(&self) -> &ChangeHash {
@@ -379,8 +379,8 @@ impl Log {
             return Some(Quarantine::OperationCounter);
         }
 
-        let ancestry = Ancestry { log: self, deps, positions: OnceCell::new() };
-        let repeats_ancestor = self.same_author_and_seq(header).any(|position| ancestry.positions().has(position));
+        let ancestry = Ancestry { log: self, deps, ordinals: OnceCell::new() };
+        let repeats_ancestor = self.same_author_and_seq(header).any(|ordinal| ancestry.ordinals().has(ordinal));
         if !self.follows_its_author(header, deps) || repeats_ancestor {
             return Some(Quarantine::SequenceGap);
         }
@@ -413,10 +413,10 @@ impl Log {
         })
     }
 
-    /// The positions of the changes that compete with this one for its actor and `seq`.
+    /// The ordinals of the changes that compete with this one for its actor and `seq`.
     fn rivals(&self, header: &ChangeHeader) -> Vec<u32> {
         self.same_author_and_seq(header)
-            .filter(|position| self.entry(*position).is_some_and(|entry| entry.contends))
+            .filter(|ordinal| self.entry(*ordinal).is_some_and(|entry| entry.contends))
             .collect()
     }
 
@@ -432,25 +432,25 @@ impl Log {
         let may_be_taken = author.is_some() && seq <= self.greatest_seq(&header.actor);
         let entries: &[LogEntry] = if may_be_taken { &self.entries } else { &[] };
         let same = (1..).zip(entries).filter(move |(_, entry)| Some(entry.author) == author && entry.seq == seq);
-        same.map(|(position, _)| position)
+        same.map(|(ordinal, _)| ordinal)
     }
 
-    /// Quarantines the changes at `positions` and their descendants. Returns the indexes of those that were live.
-    fn quarantine_with_descendants(&mut self, positions: &[u32], why: Quarantine) -> Vec<usize> {
+    /// Quarantines the changes at `ordinals` and their descendants. Returns the indexes of those that were live.
+    fn quarantine_with_descendants(&mut self, ordinals: &[u32], why: Quarantine) -> Vec<usize> {
         let mut affected = Vec::new();
-        if positions.is_empty() {
+        if ordinals.is_empty() {
             return affected;
         }
 
-        for position in 1..position_of(self.entries.len()) {
-            let reason = if positions.contains(&position) {
+        for ordinal in 1..ordinal_of(self.entries.len()) {
+            let reason = if ordinals.contains(&ordinal) {
                 why
-            } else if self.is_any_quarantined(self.deps_at(position)) {
+            } else if self.is_any_quarantined(self.deps_at(ordinal)) {
                 Quarantine::Ancestor
             } else {
                 continue;
             };
-            let index = position as usize - 1;
+            let index = ordinal as usize - 1;
             if let Some(entry) = self.entries.get_mut(index)
                 && entry.quarantined.is_none()
             {
@@ -465,86 +465,86 @@ impl Log {
 
     fn recompute_live_heads(&mut self) {
         self.live_heads = vec![0];
-        for position in 1..position_of(self.entries.len()) {
-            if !self.is_quarantined_at(position) {
-                let deps = self.deps_at(position).to_vec();
-                advance_heads(&mut self.live_heads, &deps, position);
+        for ordinal in 1..ordinal_of(self.entries.len()) {
+            if !self.is_quarantined_at(ordinal) {
+                let deps = self.deps_at(ordinal).to_vec();
+                advance_heads(&mut self.live_heads, &deps, ordinal);
             }
         }
     }
 
-    /// The positions `of`, and all that they descend from.
-    fn ancestors(&self, of: &[u32]) -> PositionSet {
+    /// The ordinals `of`, and all that they descend from.
+    fn ancestors(&self, of: &[u32]) -> OrdinalSet {
         if self.heads.iter().all(|head| of.contains(head)) {
-            return PositionSet::All;
+            return OrdinalSet::All;
         }
 
         let mut marked = vec![false; self.entries.len() + 1];
-        for position in of {
-            mark(&mut marked, *position);
+        for ordinal in of {
+            mark(&mut marked, *ordinal);
         }
-        // Dependencies have lower positions, so one pass backwards reaches them all.
-        for position in (1..position_of(self.entries.len())).rev() {
-            if marked.get(position as usize) == Some(&true) {
-                for dep in self.deps_at(position) {
+        // Dependencies have lower ordinals, so one pass backwards reaches them all.
+        for ordinal in (1..ordinal_of(self.entries.len())).rev() {
+            if marked.get(ordinal as usize) == Some(&true) {
+                for dep in self.deps_at(ordinal) {
                     mark(&mut marked, *dep);
                 }
             }
         }
-        PositionSet::Marked(marked)
+        OrdinalSet::Marked(marked)
     }
 
     fn live_kinds(&self) -> impl Iterator<Item = ChangeKind> {
         self.live_heads.iter().filter_map(|head| self.entry(*head).map(|entry| entry.kind))
     }
 
-    fn sorted_hashes(&self, positions: &[u32]) -> Vec<ChangeHash> {
-        let mut hashes: Vec<_> = positions.iter().map(|head| *self.hash_at(*head)).collect();
+    fn sorted_hashes(&self, ordinals: &[u32]) -> Vec<ChangeHash> {
+        let mut hashes: Vec<_> = ordinals.iter().map(|head| *self.hash_at(*head)).collect();
         hashes.sort_unstable();
         hashes
     }
 
-    fn entry(&self, position: u32) -> Option<&LogEntry> {
-        self.entries.get((position as usize).checked_sub(1)?)
+    fn entry(&self, ordinal: u32) -> Option<&LogEntry> {
+        self.entries.get((ordinal as usize).checked_sub(1)?)
     }
 
     fn entry_of(&self, hash: &ChangeHash) -> Option<&LogEntry> {
-        self.entry(self.position(hash)?)
+        self.entry(self.ordinal(hash)?)
     }
 
-    fn hash_at(&self, position: u32) -> &ChangeHash {
-        self.entry(position).map_or(&self.genesis, |entry| &entry.hash)
+    fn hash_at(&self, ordinal: u32) -> &ChangeHash {
+        self.entry(ordinal).map_or(&self.genesis, |entry| &entry.hash)
     }
 
-    fn last_op_at(&self, position: u32) -> u64 {
-        self.entry(position).map_or(0, |entry| entry.last_op)
+    fn last_op_at(&self, ordinal: u32) -> u64 {
+        self.entry(ordinal).map_or(0, |entry| entry.last_op)
     }
 
-    fn is_quarantined_at(&self, position: u32) -> bool {
-        self.entry(position).is_some_and(|entry| entry.quarantined.is_some())
+    fn is_quarantined_at(&self, ordinal: u32) -> bool {
+        self.entry(ordinal).is_some_and(|entry| entry.quarantined.is_some())
     }
 
-    fn is_any_quarantined(&self, positions: &[u32]) -> bool {
-        positions.iter().any(|position| self.is_quarantined_at(*position))
+    fn is_any_quarantined(&self, ordinals: &[u32]) -> bool {
+        ordinals.iter().any(|ordinal| self.is_quarantined_at(*ordinal))
     }
 
-    fn deps_at(&self, position: u32) -> &[u32] {
-        let Some(entry) = self.entry(position) else { return &[] };
+    fn deps_at(&self, ordinal: u32) -> &[u32] {
+        let Some(entry) = self.entry(ordinal) else { return &[] };
         let start = entry.deps_start as usize;
         self.deps.get(start..start + entry.deps_len as usize).unwrap_or_default()
     }
 
-    fn position(&self, hash: &ChangeHash) -> Option<u32> {
+    fn ordinal(&self, hash: &ChangeHash) -> Option<u32> {
         if *hash == self.genesis {
             return Some(0);
         }
         let alike = self.by_hash.range((prefix_of(hash), 0)..=(prefix_of(hash), u32::MAX));
-        alike.map(|(_, position)| *position).find(|position| self.hash_at(*position) == hash)
+        alike.map(|(_, ordinal)| *ordinal).find(|ordinal| self.hash_at(*ordinal) == hash)
     }
 
-    /// The positions of those `hashes` that the log holds.
-    fn positions(&self, hashes: &[ChangeHash]) -> Vec<u32> {
-        hashes.iter().filter_map(|hash| self.position(hash)).collect()
+    /// The ordinals of those `hashes` that the log holds.
+    fn ordinals(&self, hashes: &[ChangeHash]) -> Vec<u32> {
+        hashes.iter().filter_map(|hash| self.ordinal(hash)).collect()
     }
 
     /// Searches `by_actor`.
@@ -590,7 +590,7 @@ pub fn judge(log: &Log, header: &ChangeHeader) -> Judgement {
         return Judgement::Orphan { missing };
     }
 
-    let deps = log.positions(&header.deps);
+    let deps = log.ordinals(&header.deps);
     if let Some(reason) = log.check_rules(header, &deps) {
         return Judgement::Quarantine(reason);
     }
@@ -610,28 +610,28 @@ impl LogAuthor {
 }
 
 impl Ancestry<'_> {
-    fn positions(&self) -> &PositionSet {
-        self.positions.get_or_init(|| self.log.ancestors(self.deps))
+    fn ordinals(&self) -> &OrdinalSet {
+        self.ordinals.get_or_init(|| self.log.ancestors(self.deps))
     }
 
     fn has_change_by(&self, author: u32) -> bool {
-        let ancestors = self.positions();
-        if matches!(ancestors, PositionSet::All) {
+        let ancestors = self.ordinals();
+        if matches!(ancestors, OrdinalSet::All) {
             return true;
         }
 
         // A cut omits the edges between its changes, so all of them count as ancestors. That is too generous only for a
         // change that is concurrent with the cut, and such a change has already passed this rule on the full log.
-        let is_ancestor = |position: u32| position as usize <= self.log.kept || ancestors.has(position);
-        (1..).zip(&self.log.entries).any(|(position, entry)| entry.author == author && is_ancestor(position))
+        let is_ancestor = |ordinal: u32| ordinal as usize <= self.log.kept || ancestors.has(ordinal);
+        (1..).zip(&self.log.entries).any(|(ordinal, entry)| entry.author == author && is_ancestor(ordinal))
     }
 }
 
-impl PositionSet {
-    fn has(&self, position: u32) -> bool {
+impl OrdinalSet {
+    fn has(&self, ordinal: u32) -> bool {
         match self {
             Self::All => true,
-            Self::Marked(marked) => marked.get(position as usize) == Some(&true),
+            Self::Marked(marked) => marked.get(ordinal as usize) == Some(&true),
         }
     }
 
@@ -650,24 +650,24 @@ fn prefix_of(hash: &ChangeHash) -> [u8; 4] {
     hash.0.first_chunk().copied().unwrap_or_default()
 }
 
-fn mark(marked: &mut [bool], position: u32) {
-    if let Some(mark) = marked.get_mut(position as usize) {
+fn mark(marked: &mut [bool], ordinal: u32) {
+    if let Some(mark) = marked.get_mut(ordinal as usize) {
         *mark = true;
     }
 }
 
-/// Makes the change at `position` a head, in place of its dependencies.
-fn advance_heads(heads: &mut Vec<u32>, deps: &[u32], position: u32) {
+/// Makes the change at `ordinal` a head, in place of its dependencies.
+fn advance_heads(heads: &mut Vec<u32>, deps: &[u32], ordinal: u32) {
     heads.retain(|head| !deps.contains(head));
-    heads.push(position);
+    heads.push(ordinal);
 }
 
 fn last_op(header: &ChangeHeader) -> u64 {
     header.start_op.saturating_sub(1).saturating_add(header.ops)
 }
 
-/// The position of the entry at this index of [`Log::entries`].
-fn position_of(index: usize) -> u32 {
+/// The ordinal of the entry at this index of [`Log::entries`].
+fn ordinal_of(index: usize) -> u32 {
     to_u32(index + 1)
 }
 

@@ -100,7 +100,7 @@ impl Horizon {
     }
 
     /// Whether a document with the horizon `other` has no later write.
-    pub(crate) fn covers(&self, other: &Self) -> bool {
+    pub(crate) fn includes_all(&self, other: &Self) -> bool {
         other.last_ops.iter().all(|(actor, counter)| self.includes(actor, *counter))
     }
 }
@@ -112,7 +112,7 @@ impl ReplayRecord {
     }
 
     /// Adds the progress of some actors. Those that the record has keep their order.
-    pub(crate) fn cover(&mut self, changes: impl IntoIterator<Item = (ActorBytes, Replayed)>) {
+    pub(crate) fn add_progress(&mut self, changes: impl IntoIterator<Item = (ActorBytes, Replayed)>) {
         for (actor, progress) in changes {
             match self.changes.iter_mut().find(|(known, _)| *known == actor) {
                 Some((_, known)) => known.merge(progress),

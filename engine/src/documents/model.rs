@@ -150,8 +150,8 @@ impl ModelDocument {
     /// The writes that turn the present fields into the edit's result.
     fn writes(&self, edit: &Edit, deleted: bool) -> Result<Vec<FieldWrite>, EditRefused> {
         let present = self.present();
-        let base = if deleted { Map::new() } else { present.clone() };
-        let target = target(edit, base)?;
+        let before = if deleted { Map::new() } else { present.clone() };
+        let target = target(edit, before)?;
         json::check(&target)?;
         let Value::Object(target) = target else {
             return Err(EditRefused::NotAnObject(json::kind(&target)));
@@ -220,26 +220,26 @@ fn is_json((_, value): &FieldWrite) -> bool {
     value.as_ref().is_none_or(|value| serde_json::from_str::<IgnoredAny>(value).is_ok())
 }
 
-/// The value that the edit makes of `base`.
-fn target(edit: &Edit, base: Map<String, Value>) -> Result<Value, EditRefused> {
+/// The value that the edit makes of `before`.
+fn target(edit: &Edit, before: Map<String, Value>) -> Result<Value, EditRefused> {
     match edit {
         Edit::Put(value) => {
             json::check(value)?;
             Ok(value.clone())
         }
-        Edit::MergePatch(patch) => json::merge_patch(Value::Object(base), patch),
-        Edit::JsonPatch(patch) => json::json_patch(Value::Object(base), patch),
-        Edit::Increment { pointer, by } => increment(Value::Object(base), pointer, *by),
-        Edit::Delete => Ok(Value::Object(base)),
+        Edit::MergePatch(patch) => json::merge_patch(Value::Object(before), patch),
+        Edit::JsonPatch(patch) => json::json_patch(Value::Object(before), patch),
+        Edit::Increment { pointer, by } => increment(Value::Object(before), pointer, *by),
+        Edit::Delete => Ok(Value::Object(before)),
     }
 }
 
-fn increment(mut base: Value, pointer: &str, by: i64) -> Result<Value, EditRefused> {
+fn increment(mut before: Value, pointer: &str, by: i64) -> Result<Value, EditRefused> {
     let refuse = |why: &str| EditRefused::Increment(why.to_owned());
     let mut tokens = json::pointer_tokens(pointer).ok_or_else(|| refuse("the path is not a JSON pointer"))?;
     let last = tokens.pop().ok_or_else(|| refuse("the document itself is not a number"))?;
 
-    let number = match json::lookup_mut(&mut base, &tokens) {
+    let number = match json::lookup_mut(&mut before, &tokens) {
         Some(Value::Object(fields)) => Some(fields.entry(last).or_insert(Value::from(0))),
         Some(Value::Array(elements)) => json::array_index(&last).and_then(|index| elements.get_mut(index)),
         Some(Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) | None => None,
@@ -251,7 +251,7 @@ fn increment(mut base: Value, pointer: &str, by: i64) -> Result<Value, EditRefus
         .and_then(|present| present.checked_add(by))
         .ok_or_else(|| refuse("the value is not an integer"))?;
     *number = Value::from(sum);
-    Ok(base)
+    Ok(before)
 }
 
 fn parse(bytes: &[u8]) -> Result<(Change, ChangeHeader), Malformed> {

@@ -136,7 +136,7 @@ impl Document for AutomergeDocument {
     }
 
     fn edit_signed(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Vec<Authored>, EditRefused> {
-        self.commit_request(by, edit, deleted)
+        self.apply_request(by, edit, deleted)
     }
 
     fn edit_unapplied(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Authored> {

@@ -54,7 +54,7 @@ pub(crate) use self::chunk::DELETE_MESSAGE;
 pub(crate) use self::encode::{Envelope, Operations, SEQ, START_OP};
 pub(crate) use self::genesis::{genesis, genesis_actor};
 pub(crate) use self::identity::Digest;
-pub(crate) use self::links::{Link, Original};
+pub(crate) use self::links::{Original, ReplayLink};
 pub(crate) use self::note::{Note, OpRole, UnreadableNote, pack, unpack};
 pub(crate) use self::op::{Atom, Author, Id, Op, OpAction, OpKey, Target, author};
 pub(crate) use self::receipts::{CORRECTION, Increment, Receipt, Receipts};

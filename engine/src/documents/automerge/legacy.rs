@@ -75,8 +75,8 @@ pub(crate) fn value(source: &Source, state: &DocumentState) -> Option<LegacyValu
     let earlier = graph.seen_by_all_except(&common);
     let later: Vec<&HeldChange> =
         source.changes().iter().filter(|change| !earlier.contains(&change.header.hash)).collect();
-    let (_, base) = source.rebuilt(|header| earlier.contains(&header.hash)).ok()?;
-    merge(snapshot::plain_changes(&base, &later)?, &later, &common)
+    let (_, start) = source.rebuilt(|header| earlier.contains(&header.hash)).ok()?;
+    merge(snapshot::plain_changes(&start, &later)?, &later, &common)
 }
 
 /// False if [`value()`] returns at once.
@@ -122,12 +122,12 @@ pub(crate) fn forbids_cut(cut: &Cut, later: &[&HeldChange]) -> bool {
 
 /// Builds an Automerge document, and runs the guesses on it.
 ///
-/// Automerge needs an unbroken history, so the `later` changes are copied onto the `base` changes.
-fn merge(base: Vec<Change>, later: &[&HeldChange], common: &BTreeSet<&ChangeHash>) -> Option<LegacyValue> {
-    let last = base.last()?.hash();
+/// Automerge needs an unbroken history, so the `later` changes are copied onto the `start` changes.
+fn merge(start: Vec<Change>, later: &[&HeldChange], common: &BTreeSet<&ChangeHash>) -> Option<LegacyValue> {
+    let last = start.last()?.hash();
     let mut sequences: BTreeMap<ActorId, u64> =
-        base.iter().map(|change| (change.actor_id().clone(), change.seq())).collect();
-    let mut changes = base;
+        start.iter().map(|change| (change.actor_id().clone(), change.seq())).collect();
+    let mut changes = start;
     let mut common_heads = vec![last];
     // A copy has another hash than its original. These map one to the other, and back.
     let mut copies = BTreeMap::new();

@@ -51,13 +51,13 @@ mod roots;
 mod steps;
 mod tree;
 
-pub(crate) use self::apply::{MergeOutcome, Trees};
+pub(crate) use self::apply::{MergeOutcome, TreePair};
 pub(crate) use self::copies::Copies;
 pub(crate) use self::history::{AuthorPrefix, History, Life, Stamp, Stamps, VectorClock, all_lives, lives_left};
 pub(crate) use self::pool::{Pool, Serial, Serials, narrow};
-pub(crate) use self::roots::{ReplacedLife, Roots};
-pub(crate) use self::steps::{Step, StepAction, Steps};
+pub(crate) use self::roots::{LifeRoots, ReplacedLife};
+pub(crate) use self::steps::{StepAction, TreeStep, TreeSteps};
 pub(crate) use self::tree::{
-    Address, Datum, ElementKey, Flag, FlagSet, IncrementTally, Journal, Layout, LivePositions, Overwrite, Seen,
-    SharedEntries, SlotIter, SlotKey, Tag, Tree, TreeRef, Writer,
+    Datum, ElementKey, Flag, FlagSet, IncrementTally, Journal, Layout, LivePositions, Overwrite, SeenOps,
+    SharedEntries, SlotIter, SlotKey, Tag, Tree, TreeAddress, TreeRef, Writer,
 };

@@ -9,11 +9,11 @@
 //!           '--------|-- b1      It drops a1. a4 descends from the cut, and b1 is concurrent with it.
 //! ```
 //!
-//! A cut does not change the [indexes](super) of changes. It does change their positions, among which the kept changes
+//! A cut does not change the [indexes](super) of changes. It does change their ordinals, among which the kept changes
 //! come first.
 //!
-//! In the example, `Log::dropped` is 1 and `Log::kept` is 2. So a2 and a3 have the positions 1 and 2, and a4 has
-//! position 3 and index 3. `position_of` converts an offset into `Log::entries`, by adding 1.
+//! In the example, `Log::dropped` is 1 and `Log::kept` is 2. So a2 and a3 have the ordinals 1 and 2, and a4 has
+//! ordinal 3 and index 3. `ordinal_of` converts an offset into `Log::entries`, by adding 1.
 //!
 //! `Log::cut` chooses a cut, and `Log::since` shortens a log in memory to it. After a restart, `Log::from_cut` begins a
 //! log at the stored cut. A cut also carries [`Landmark`]s, a few hashes of replaced changes, with which repair can
@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{DeadlineEffect, Log, LogEntry, OPERATION_COUNTER_MAX, PositionSet, advance_heads, position_of, to_u32};
+use super::{DeadlineEffect, Log, LogEntry, OPERATION_COUNTER_MAX, OrdinalSet, advance_heads, ordinal_of, to_u32};
 use crate::documents::{Actor, ChangeHeader, ChangeKind};
 use crate::identity::ChangeHash;
 
@@ -45,7 +45,7 @@ pub(super) struct Landmark {
     hash: ChangeHash,
 }
 
-const GENESIS_POSITION: u32 = 0;
+const GENESIS_ORDINAL: u32 = 0;
 
 /// Distance of the first in-memory landmark from the end.
 const FIRST_LANDMARK_DISTANCE: usize = 16;
@@ -95,7 +95,7 @@ impl Cut {
     }
 
     /// Whether the cut replaces the change `seq` of `actor`.
-    pub(crate) fn covers(&self, actor: &Actor, seq: u64) -> bool {
+    pub(crate) fn replaces(&self, actor: &Actor, seq: u64) -> bool {
         self.kept.iter().any(|kept| kept.seq >= seq && kept.actor == actor.0)
     }
 
@@ -122,9 +122,9 @@ impl Cut {
             && self.landmarks.iter().all(|landmark| landmark.changes <= self.changes)
     }
 
-    /// Whether `position`, in a log that begins at this cut, is one of the cut's heads.
-    fn is_head_at(&self, position: u32) -> bool {
-        let Some(index) = (position as usize).checked_sub(1) else { return false };
+    /// Whether `ordinal`, in a log that begins at this cut, is one of the cut's heads.
+    fn is_head_at(&self, ordinal: u32) -> bool {
+        let Some(index) = (ordinal as usize).checked_sub(1) else { return false };
         self.kept.get(index).is_some_and(|kept| kept.is_head)
     }
 }
@@ -148,7 +148,7 @@ impl Kept {
             author,
             kind: if self.deletes { ChangeKind::Delete } else { ChangeKind::Edit },
             effect: DeadlineEffect::default(),
-            decision: GENESIS_POSITION,
+            decision: GENESIS_ORDINAL,
             work: 0,
             // The change claims its actor and sequence number, as every valid change does.
             contends: true,
@@ -172,12 +172,12 @@ impl Log {
 
         // A change that is no ancestor of all recent changes is itself recent, or is concurrent with a recent one.
         let last_before_recent = to_u32(self.entries.len().checked_sub(lag)?);
-        let seen_by_all_recent = self.common_ancestors(|position| position > last_before_recent);
-        let must_follow_cut = |position: u32| !seen_by_all_recent.has(position);
+        let seen_by_all_recent = self.common_ancestors(|ordinal| ordinal > last_before_recent);
+        let must_follow_cut = |ordinal: u32| !seen_by_all_recent.has(ordinal);
         let replaceable = self.common_ancestors(must_follow_cut);
 
         // A cut is a prefix of the log, and must be longer than the present one.
-        let last = (1..position_of(self.entries.len())).take_while(|position| replaceable.has(*position)).last()?;
+        let last = (1..ordinal_of(self.entries.len())).take_while(|ordinal| replaceable.has(*ordinal)).last()?;
         if last as usize <= self.kept {
             return None;
         }
@@ -191,22 +191,22 @@ impl Log {
             return None;
         }
 
-        let positions = 1..position_of(self.entries.len());
+        let ordinals = 1..ordinal_of(self.entries.len());
         let mut by_last_dep: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-        for position in positions.clone() {
-            let last_dep = self.deps_at(position).iter().copied().max().unwrap_or(GENESIS_POSITION);
-            by_last_dep.entry(last_dep).or_default().push(position);
+        for ordinal in ordinals.clone() {
+            let last_dep = self.deps_at(ordinal).iter().copied().max().unwrap_or(GENESIS_ORDINAL);
+            by_last_dep.entry(last_dep).or_default().push(ordinal);
         }
 
         // `next` has the changes after `last` that depend only on changes up to it. All others descend from those.
-        let mut heads = vec![GENESIS_POSITION];
-        let mut next = by_last_dep.remove(&GENESIS_POSITION).unwrap_or_default();
-        for last in positions {
+        let mut heads = vec![GENESIS_ORDINAL];
+        let mut next = by_last_dep.remove(&GENESIS_ORDINAL).unwrap_or_default();
+        for last in ordinals {
             advance_heads(&mut heads, self.deps_at(last), last);
-            next.retain(|position| *position != last);
+            next.retain(|ordinal| *ordinal != last);
             next.extend(by_last_dep.remove(&last).unwrap_or_default());
 
-            let is_clean = next.iter().all(|position| heads.iter().all(|head| self.deps_at(*position).contains(head)));
+            let is_clean = next.iter().all(|ordinal| heads.iter().all(|head| self.deps_at(*ordinal).contains(head)));
             let is_live = heads.iter().filter_map(|head| self.entry(*head)).any(|head| head.kind != ChangeKind::Delete);
             if last as usize + self.dropped >= changes_min && is_clean && is_live {
                 return Some(self.cut_after(last, &heads));
@@ -215,52 +215,52 @@ impl Log {
         None
     }
 
-    /// The positions from which all selected changes descend.
-    fn common_ancestors(&self, is_selected: impl Fn(u32) -> bool) -> PositionSet {
+    /// The ordinals from which all selected changes descend.
+    fn common_ancestors(&self, is_selected: impl Fn(u32) -> bool) -> OrdinalSet {
         // Only the earliest of the selected changes matter: the others inherit their ancestors.
         let mut earliest_deps: Vec<&[u32]> = Vec::new();
-        for position in 1..position_of(self.entries.len()) {
-            let deps = self.deps_at(position);
-            if is_selected(position) && !deps.iter().any(|dep| is_selected(*dep)) {
+        for ordinal in 1..ordinal_of(self.entries.len()) {
+            let deps = self.deps_at(ordinal);
+            if is_selected(ordinal) && !deps.iter().any(|dep| is_selected(*dep)) {
                 earliest_deps.push(deps);
             }
         }
 
         earliest_deps.sort_unstable();
         earliest_deps.dedup();
-        earliest_deps.into_iter().map(|deps| self.ancestors(deps)).fold(PositionSet::All, PositionSet::intersection)
+        earliest_deps.into_iter().map(|deps| self.ancestors(deps)).fold(OrdinalSet::All, OrdinalSet::intersection)
     }
 
-    /// The positions that a cut after `last` keeps, in the order of its `kept`.
-    fn positions_to_keep(&self, last: u32, heads: &[u32]) -> Vec<u32> {
-        let mut last_of_author = vec![GENESIS_POSITION; self.authors.len()];
-        for (position, entry) in (1..=last).zip(&self.entries) {
+    /// The ordinals that a cut after `last` keeps, in the order of its `kept`.
+    fn ordinals_to_keep(&self, last: u32, heads: &[u32]) -> Vec<u32> {
+        let mut last_of_author = vec![GENESIS_ORDINAL; self.authors.len()];
+        for (ordinal, entry) in (1..=last).zip(&self.entries) {
             if let Some(last) = last_of_author.get_mut(entry.author as usize) {
-                *last = position;
+                *last = ordinal;
             }
         }
 
-        let later = last + 1..position_of(self.entries.len());
-        let mut kept: Vec<u32> = later.flat_map(|position| self.deps_at(position)).copied().collect();
+        let later = last + 1..ordinal_of(self.entries.len());
+        let mut kept: Vec<u32> = later.flat_map(|ordinal| self.deps_at(ordinal)).copied().collect();
         kept.extend(last_of_author);
-        kept.retain(|position| (1..=last).contains(position) && !heads.contains(position));
+        kept.retain(|ordinal| (1..=last).contains(ordinal) && !heads.contains(ordinal));
         kept.sort_unstable();
         kept.dedup();
         kept.extend(heads);
         kept
     }
 
-    /// The cut that replaces the positions up to `last`, whose heads are `heads`.
+    /// The cut that replaces the ordinals up to `last`, whose heads are `heads`.
     fn cut_after(&self, last: u32, heads: &[u32]) -> Cut {
-        let kept = self.positions_to_keep(last, heads).into_iter().filter_map(|position| {
-            let entry = self.entry(position)?;
+        let kept = self.ordinals_to_keep(last, heads).into_iter().filter_map(|ordinal| {
+            let entry = self.entry(ordinal)?;
             Some(Kept {
                 hash: entry.hash,
                 actor: self.authors.get(entry.author as usize)?.actor.0.clone(),
                 seq: entry.seq,
                 last_op: entry.last_op,
                 deletes: entry.kind == ChangeKind::Delete,
-                is_head: heads.contains(&position),
+                is_head: heads.contains(&ordinal),
             })
         });
 
@@ -281,7 +281,7 @@ impl Log {
         }
 
         landmarks.extend(
-            self.cut_heads().into_iter().filter(|head| *head != GENESIS_POSITION).map(|head| *self.hash_at(head)),
+            self.cut_heads().into_iter().filter(|head| *head != GENESIS_ORDINAL).map(|head| *self.hash_at(head)),
         );
         landmarks.extend(self.landmarks.iter().map(|landmark| landmark.hash));
         landmarks
@@ -289,19 +289,19 @@ impl Log {
 
     /// Indexes that a peer with `heads` lacks, or `None` if that needs the full log.
     pub(crate) fn lacking(&self, heads: &[ChangeHash]) -> Option<Vec<u32>> {
-        let known = self.positions(heads);
+        let known = self.ordinals(heads);
         if known.is_empty() || self.is_cut() && !self.follows_cut(&known) {
             return None;
         }
         Some(self.unreachable_from(&known))
     }
 
-    /// The changes after the cut that are no ancestors of the `known` positions, as indexes into the whole history.
+    /// The changes after the cut that are no ancestors of the `known` ordinals, as indexes into the whole history.
     pub(super) fn unreachable_from(&self, known: &[u32]) -> Vec<u32> {
         let ancestors = self.ancestors(known);
-        let positions = position_of(self.kept)..position_of(self.entries.len());
+        let ordinals = ordinal_of(self.kept)..ordinal_of(self.entries.len());
         let dropped = u32::try_from(self.dropped).unwrap_or(u32::MAX);
-        positions.filter(|position| !ancestors.has(*position)).map(|position| position - 1 + dropped).collect()
+        ordinals.filter(|ordinal| !ancestors.has(*ordinal)).map(|ordinal| ordinal - 1 + dropped).collect()
     }
 
     /// Creates a log that holds only `cut`.
@@ -310,8 +310,8 @@ impl Log {
         for kept in &cut.kept {
             // A cut stores no dependencies, so invent some that give the log the right heads. The non-heads come first,
             // and the first head depends on them all. This suffices, since future changes descend from all heads.
-            let is_first_head = kept.is_head && !log.heads.iter().any(|position| cut.is_head_at(*position));
-            let deps = if is_first_head { log.heads.clone() } else { vec![GENESIS_POSITION] };
+            let is_first_head = kept.is_head && !log.heads.iter().any(|ordinal| cut.is_head_at(*ordinal));
+            let deps = if is_first_head { log.heads.clone() } else { vec![GENESIS_ORDINAL] };
             let author = log.intern_author(&Actor(kept.actor.clone()));
             log.append_if_new(kept.to_entry(author), deps);
         }
@@ -328,12 +328,12 @@ impl Log {
     pub fn since(&self, cut: &Cut) -> Self {
         let mut log = Self::from_cut(&self.genesis, cut);
         let first = (cut.changes as usize).saturating_sub(self.dropped);
-        for (position, entry) in (1..).zip(&self.entries).skip(first) {
-            let deps = self.deps_at(position).iter().filter_map(|dep| log.position(self.hash_at(*dep))).collect();
+        for (ordinal, entry) in (1..).zip(&self.entries).skip(first) {
+            let deps = self.deps_at(ordinal).iter().filter_map(|dep| log.ordinal(self.hash_at(*dep))).collect();
             let actor = self.authors.get(entry.author as usize).map(|author| &author.actor);
             let author = actor.map_or(entry.author, |actor| log.intern_author(actor));
             if log.append_if_new(LogEntry { author, ..entry.clone() }, deps) {
-                // `LogEntry::decision` is the position of the change that last set or removed the deadline. Positions
+                // `LogEntry::decision` is the ordinal of the change that last set or removed the deadline. Ordinals
                 // have shifted, so derive it again.
                 log.record_effect(entry.effect);
             }
@@ -351,9 +351,9 @@ impl Log {
     }
 
     /// Call it for each appended change. All changes after `last_concurrent` then descend from the whole cut.
-    pub(super) fn track_concurrent(&mut self, position: u32, deps: &[u32]) {
+    pub(super) fn track_concurrent(&mut self, ordinal: u32, deps: &[u32]) {
         if self.is_cut() && !self.follows_cut(deps) {
-            self.last_concurrent = position;
+            self.last_concurrent = ordinal;
         }
     }
 
@@ -369,34 +369,34 @@ impl Log {
 
     /// Like [`Log::follows_cut`], for dependencies that are given by hash.
     pub(crate) fn descend_from_cut(&self, deps: &[ChangeHash]) -> bool {
-        self.follows_cut(&self.positions(deps))
+        self.follows_cut(&self.ordinals(deps))
     }
 
     /// The changes after the cut that do not descend from all of its heads.
     pub(crate) fn concurrent_with_cut(&self) -> impl Iterator<Item = ChangeHash> {
         let follows = self.descendants_of_all(&self.cut_heads());
-        let after = (position_of(self.kept)..=self.last_concurrent).filter(move |position| !follows.has(*position));
-        after.map(|position| *self.hash_at(position))
+        let after = (ordinal_of(self.kept)..=self.last_concurrent).filter(move |ordinal| !follows.has(*ordinal));
+        after.map(|ordinal| *self.hash_at(ordinal))
     }
 
     /// Whether all changes from index `first` descend from `cut`.
     pub(crate) fn follow_from(&self, first: usize, cut: &Cut) -> bool {
-        let follows = self.descendants_of_all(&self.positions(&cut.heads().copied().collect::<Vec<_>>()));
-        (first.saturating_sub(self.dropped)..self.entries.len()).all(|index| follows.has(position_of(index)))
+        let follows = self.descendants_of_all(&self.ordinals(&cut.heads().copied().collect::<Vec<_>>()));
+        (first.saturating_sub(self.dropped)..self.entries.len()).all(|index| follows.has(ordinal_of(index)))
     }
 
-    fn descendants_of_all(&self, heads: &[u32]) -> PositionSet {
-        heads.iter().map(|head| self.descendants(*head)).fold(PositionSet::All, PositionSet::intersection)
+    fn descendants_of_all(&self, heads: &[u32]) -> OrdinalSet {
+        heads.iter().map(|head| self.descendants(*head)).fold(OrdinalSet::All, OrdinalSet::intersection)
     }
 
-    /// The position `head`, and all that descend from it.
-    fn descendants(&self, head: u32) -> PositionSet {
-        let mut marked = vec![head == GENESIS_POSITION];
-        for position in 1..position_of(self.entries.len()) {
-            let descends = self.deps_at(position).iter().any(|dep| marked.get(*dep as usize) == Some(&true));
-            marked.push(descends || position == head);
+    /// The ordinal `head`, and all that descend from it.
+    fn descendants(&self, head: u32) -> OrdinalSet {
+        let mut marked = vec![head == GENESIS_ORDINAL];
+        for ordinal in 1..ordinal_of(self.entries.len()) {
+            let descends = self.deps_at(ordinal).iter().any(|dep| marked.get(*dep as usize) == Some(&true));
+            marked.push(descends || ordinal == head);
         }
-        PositionSet::Marked(marked)
+        OrdinalSet::Marked(marked)
     }
 
     /// Counts the leading changes whose operation counters are below `op`, up to `changes_max`. Also returns the
@@ -438,7 +438,7 @@ impl Log {
             return false;
         }
 
-        let deps = self.positions(&header.deps);
+        let deps = self.ordinals(&header.deps);
         let has_unknown_dependency = deps.len() < header.deps.len();
         if has_unknown_dependency {
             // The cut has dropped that dependency, or it has yet to arrive. A change numbers its operations on from the
@@ -454,11 +454,11 @@ impl Log {
         self.heads_at(to_u32(self.kept))
     }
 
-    /// The heads that the log had when `last` was its last position.
+    /// The heads that the log had when `last` was its last ordinal.
     fn heads_at(&self, last: u32) -> Vec<u32> {
-        let mut heads = vec![GENESIS_POSITION];
-        for position in 1..=last {
-            advance_heads(&mut heads, self.deps_at(position), position);
+        let mut heads = vec![GENESIS_ORDINAL];
+        for ordinal in 1..=last {
+            advance_heads(&mut heads, self.deps_at(ordinal), ordinal);
         }
         heads
     }

@@ -4,10 +4,10 @@
 //! example, a document has an hour left. Server A sets its TTL to a minute, while server B edits a field and repeats
 //! the hour. Only A has decided, so its change overrules B's, although B's deadline is later.
 //!
-//! Each entry of the log has in `decision` the position of the latest decision among itself and its ancestors, or 0 if
+//! Each entry of the log has in `decision` the ordinal of the latest decision among itself and its ancestors, or 0 if
 //! none is known. An expiry is two changes of one author: a marker with the effect `Expires`, and then a delete.
 
-use super::{Log, LogEntry, position_of};
+use super::{Log, LogEntry, ordinal_of};
 use crate::documents::ChangeKind;
 use crate::identity::ChangeHash;
 
@@ -42,7 +42,7 @@ impl LogEntry {
 impl Log {
     /// Records what the change that was pushed last does to the deadline.
     pub(crate) fn record_effect(&mut self, effect: DeadlineEffect) {
-        let Some(position) = self.entries.len().checked_sub(1).map(position_of) else { return };
+        let Some(ordinal) = self.entries.len().checked_sub(1).map(ordinal_of) else { return };
 
         // A delete ends the deadline, but counts as a decision only for the changes after it, which may have created
         // the document again.
@@ -50,11 +50,11 @@ impl Log {
             self.entry(*dep)
                 .map_or(NO_DECISION, |entry| if entry.kind == ChangeKind::Delete { *dep } else { entry.decision })
         };
-        let inherited = self.deps_at(position).iter().map(decision_of).max().unwrap_or(NO_DECISION);
+        let inherited = self.deps_at(ordinal).iter().map(decision_of).max().unwrap_or(NO_DECISION);
 
         if let Some(entry) = self.entries.last_mut() {
             entry.effect = effect;
-            entry.decision = if entry.decides() { position } else { inherited };
+            entry.decision = if entry.decides() { ordinal } else { inherited };
         }
     }
 
@@ -87,7 +87,7 @@ impl Log {
 
     /// Whether the change is the delete of an expiry.
     pub(crate) fn is_expiry(&self, hash: &ChangeHash) -> bool {
-        self.position(hash).is_some_and(|position| self.is_expiry_at(position))
+        self.ordinal(hash).is_some_and(|ordinal| self.is_expiry_at(ordinal))
     }
 
     /// Whether every live head is the delete of an expiry.
@@ -115,29 +115,29 @@ impl Log {
         is_wanted: impl Fn(&LogEntry) -> bool,
         may_search_behind: impl Fn(&LogEntry) -> bool,
     ) -> bool {
-        let seen = self.ancestors(&self.positions(seen_by));
-        let mut next = self.positions(heads);
-        let mut is_visited = vec![false; position_of(self.entries.len()) as usize];
+        let seen = self.ancestors(&self.ordinals(seen_by));
+        let mut next = self.ordinals(heads);
+        let mut is_visited = vec![false; ordinal_of(self.entries.len()) as usize];
 
-        while let Some(position) = next.pop() {
-            if seen.has(position) {
+        while let Some(ordinal) = next.pop() {
+            if seen.has(ordinal) {
                 continue;
             }
-            let Some(entry) = self.entry(position) else { continue };
+            let Some(entry) = self.entry(ordinal) else { continue };
             if is_wanted(entry) {
                 return true;
             }
-            if may_search_behind(entry) && !is_visited[position as usize] {
-                is_visited[position as usize] = true;
-                next.extend(self.deps_at(position));
+            if may_search_behind(entry) && !is_visited[ordinal as usize] {
+                is_visited[ordinal as usize] = true;
+                next.extend(self.deps_at(ordinal));
             }
         }
         false
     }
 
-    fn is_expiry_at(&self, position: u32) -> bool {
-        let Some(delete) = self.entry(position).filter(|entry| entry.kind == ChangeKind::Delete) else { return false };
-        let mut parents = self.deps_at(position).iter().filter_map(|dep| self.entry(*dep));
+    fn is_expiry_at(&self, ordinal: u32) -> bool {
+        let Some(delete) = self.entry(ordinal).filter(|entry| entry.kind == ChangeKind::Delete) else { return false };
+        let mut parents = self.deps_at(ordinal).iter().filter_map(|dep| self.entry(*dep));
         parents.any(|parent| parent.effect == DeadlineEffect::Expires && parent.author == delete.author)
     }
 }

@@ -157,7 +157,7 @@ impl Base {
 
     /// Classifies a change. `log` must begin at this base snapshot.
     pub(crate) fn fit(&self, log: &Log, header: &ChangeHeader) -> Fit {
-        if header.seq <= log.greatest_seq(&header.actor) && self.snapshot.cut.covers(&header.actor, header.seq) {
+        if header.seq <= log.greatest_seq(&header.actor) && self.snapshot.cut.replaces(&header.actor, header.seq) {
             Fit::Trimmed
         } else if !log.knows_all(&header.deps) {
             Fit::Orphan

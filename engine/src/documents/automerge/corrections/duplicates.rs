@@ -52,20 +52,20 @@ impl<'a> DuplicateSearch<'a> {
 
     /// Sorts equal values into their classes. Leaves out the classes with a single value.
     pub(super) fn among(&self, equal: &BTreeSet<Id>) -> Vec<Vec<Id>> {
-        let mut links: BTreeMap<Id, Vec<Id>> = BTreeMap::new();
+        let mut edges: BTreeMap<Id, Vec<Id>> = BTreeMap::new();
         for (one, other) in
-            self.state.attempts.pairs.iter().flat_map(|[one, other]| self.links_between(one, other, equal))
+            self.state.attempts.pairs.iter().flat_map(|[one, other]| self.edges_between(one, other, equal))
         {
-            links.entry(one).or_default().push(other);
-            links.entry(other).or_default().push(one);
+            edges.entry(one).or_default().push(other);
+            edges.entry(other).or_default().push(one);
         }
 
         // Each connected component of the links is a class.
         let mut classes = Vec::new();
-        while let Some((first, mut next)) = links.pop_first() {
+        while let Some((first, mut next)) = edges.pop_first() {
             let mut class = vec![first];
             while let Some(id) = next.pop() {
-                if let Some(further) = links.remove(&id) {
+                if let Some(further) = edges.remove(&id) {
                     class.push(id);
                     next.extend(further);
                 }
@@ -75,19 +75,19 @@ impl<'a> DuplicateSearch<'a> {
         classes
     }
 
-    /// Links the `equal` values that two attempts have written twice. The attempt that has added more is the `copier`,
+    /// Links the `equal` values that two attempts have written twice. The attempt that has added more is the `adder`,
     /// and the other the `holder`.
     ///
     /// For example, the holder had `x1` and has added `x2`, and the copier has added `x3` and `x4`. Then `x3` links to
     /// the added `x2`, and `x4` to the held `x1`.
-    fn links_between(&self, one: &Attempt, other: &Attempt, equal: &BTreeSet<Id>) -> Vec<(Id, Id)> {
+    fn edges_between(&self, one: &Attempt, other: &Attempt, equal: &BTreeSet<Id>) -> Vec<(Id, Id)> {
         let added = |attempt| equal.iter().copied().filter(|id| self.has_added(attempt, *id)).collect::<Vec<_>>();
         let mut sides = [(one, added(one)), (other, added(other))];
         sides.sort_by_key(|(_, added)| added.len());
-        let [(holder, originals), (copier, copies)] = sides;
+        let [(holder, by_holder), (adder, by_adder)] = sides;
 
-        let held = equal.iter().copied().filter(|id| self.was_copied(*id, holder, copier));
-        copies.into_iter().zip(originals.into_iter().chain(held)).collect()
+        let held = equal.iter().copied().filter(|id| self.was_added_again(*id, holder, adder));
+        by_adder.into_iter().zip(by_holder.into_iter().chain(held)).collect()
     }
 
     /// Whether the attempt has put this value into the array. A diff can do so by replacing an element.
@@ -98,16 +98,15 @@ impl<'a> DuplicateSearch<'a> {
     }
 
     /// Whether the holder's server had this value, so that only the copier's diff had to add it.
-    fn was_copied(&self, id: Id, holder: &Attempt, copier: &Attempt) -> bool {
-        if !holder.is_diff || !copier.is_diff {
+    fn was_added_again(&self, id: Id, holder: &Attempt, adder: &Attempt) -> bool {
+        if !holder.is_diff || !adder.is_diff {
             return false;
         }
 
         let was_held = self.has_seen(holder, id) && !holder.wrote(id) && !self.has_seen_removal(holder, id);
         // The copier lacked the value if it never arrived there, or was removed there. A removal counts only if the
         // copier is the retry: if it preceded the first attempt, the client means to add the value again.
-        let was_lacking =
-            !self.has_seen(copier, id) || (self.has_seen_removal(copier, id) && holder.wall <= copier.wall);
+        let was_lacking = !self.has_seen(adder, id) || (self.has_seen_removal(adder, id) && holder.wall <= adder.wall);
         was_held && was_lacking
     }
 

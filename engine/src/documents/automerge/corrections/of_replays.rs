@@ -66,7 +66,7 @@ fn draft_correction(state: &mut DocumentState, may_remove: impl Fn(Id) -> bool) 
     search.find_stale_lives();
     search.find_skipped_writes();
     search.find_needless_conflicts();
-    search.find_duplicate_copies();
+    search.find_duplicate_rivals();
 
     let mut misplaced = misplaced::find(state);
     misplaced.retain(|found| search.is_in_shown_container(found.stale) && may_remove(tree.id(found.stale)));
@@ -81,9 +81,9 @@ fn draft_correction(state: &mut DocumentState, may_remove: impl Fn(Id) -> bool) 
         draft.overwrite(value);
 
         // The copy of a container has all its contents.
-        let is_in_copy = tree.ancestors(value).any(|around| found.get(&around) == Some(&Leftover::Conflict));
-        if leftover == Leftover::Conflict && !is_in_copy {
-            draft.keep_as_loser(&[value]);
+        let is_in_rival = tree.ancestors(value).any(|around| found.get(&around) == Some(&Leftover::Conflict));
+        if leftover == Leftover::Conflict && !is_in_rival {
+            draft.keep_as_rival(&[value]);
         }
     }
     for element in misplaced {
@@ -102,7 +102,7 @@ impl<'a> ReplaySearch<'a> {
         let Self { state, tree, .. } = *self;
         let mut by_place: BTreeMap<_, Vec<Serial>> = BTreeMap::new();
         for replay in state.replays.duplicated() {
-            for value in values_of(tree, replay).filter(|value| !tree.is_loser(*value)) {
+            for value in values_of(tree, replay).filter(|value| !tree.is_written_as_rival(*value)) {
                 by_place.entry((replay.original, path(tree, value))).or_default().push(value);
             }
         }
@@ -167,7 +167,7 @@ impl<'a> ReplaySearch<'a> {
         });
         let removed: BTreeSet<Serial> = written.filter_map(|value| self.outermost_removed(value)).collect();
 
-        for value in removed.into_iter().filter(|value| !tree.is_loser(*value)) {
+        for value in removed.into_iter().filter(|value| !tree.is_written_as_rival(*value)) {
             let mut removers = self.recreations_of(tree.container(value));
             let is_listed = self.has_write(value, |id| removers.iter().any(|clock| state.history.sees(clock, id)));
             if !is_listed {
@@ -183,30 +183,31 @@ impl<'a> ReplaySearch<'a> {
 
     /// Copies do not read as one, so a client that restores each listed element would insert it twice. Every server
     /// keeps those of the greatest author.
-    fn find_duplicate_copies(&mut self) {
+    fn find_duplicate_rivals(&mut self) {
         let Self { state, tree, .. } = *self;
-        let mut copies = Vec::new();
+        let mut rivals = Vec::new();
         for replay in state.replays.duplicated() {
-            copies.extend(values_of(tree, replay).map(|value| (Some(replay.request), value)));
+            rivals.extend(values_of(tree, replay).map(|value| (Some(replay.request), value)));
         }
         for &(first, last_op) in &state.replays.corrections {
-            copies.extend(tree.values_from(first, last_op).map(|value| (None, value)));
+            rivals.extend(tree.values_from(first, last_op).map(|value| (None, value)));
         }
-        copies
-            .retain(|&(_, value)| tree.is_loser(value) && tree.is_stranded(value) && self.is_in_shown_container(value));
-        copies.sort_by_key(|(_, copy)| Reverse(tree.id(*copy).author));
+        rivals.retain(|&(_, value)| {
+            tree.is_written_as_rival(value) && tree.is_stranded(value) && self.is_in_shown_container(value)
+        });
+        rivals.sort_by_key(|(_, rival)| Reverse(tree.id(*rival).author));
 
         let mut keepers = BTreeMap::new();
-        for (request, copy) in copies {
+        for (request, rival) in rivals {
             // The copy of a removed element has a position of its own in each replay.
-            let slot = tree.slot_of(copy);
+            let slot = tree.slot_of(rival);
             let has_own_position = request.is_some() && tree.is_position(slot) && !tree.has_live_value(slot);
-            let place = path(tree, if has_own_position { tree.container(copy) } else { copy });
+            let place = path(tree, if has_own_position { tree.container(rival) } else { rival });
 
-            let author = tree.id(copy).author;
-            let keeper = keepers.entry((request, place, Shown::new(tree, &[copy]).shape())).or_insert(author);
+            let author = tree.id(rival).author;
+            let keeper = keepers.entry((request, place, Shown::new(tree, &[rival]).shape())).or_insert(author);
             if *keeper != author {
-                self.found.insert(copy, Leftover::Nothing);
+                self.found.insert(rival, Leftover::Nothing);
             }
         }
     }
@@ -278,8 +279,8 @@ fn path(tree: TreeRef<'_>, value: Serial) -> Vec<SlotName<'_>> {
 /// Whether a replayed creation, which has this clock, covers the original of another replay without having seen any
 /// replay of it.
 fn has_skipped(state: &DocumentState, creation: &ReplayedChange, clock: &VectorClock, replay: &ReplayedChange) -> bool {
-    let is_covered = state.replays.is_known_by_other_replay(replay.first, |id| id == creation.first);
-    if !is_covered || replay.original == creation.original {
+    let is_recorded = state.replays.is_known_by_other_replay(replay.first, |id| id == creation.first);
+    if !is_recorded || replay.original == creation.original {
         return false;
     }
 

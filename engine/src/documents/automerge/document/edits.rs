@@ -26,7 +26,7 @@ use crate::documents::{Actor, Authored, Edit, EditRefused, Lifetime, Signature, 
 
 impl AutomergeDocument {
     /// See [`Document::edit_signed`](crate::documents::Document::edit_signed).
-    pub(super) fn commit_request(
+    pub(super) fn apply_request(
         &mut self,
         by: Signature<'_>,
         edit: &Edit,
@@ -34,7 +34,7 @@ impl AutomergeDocument {
     ) -> Result<Vec<Authored>, EditRefused> {
         if let Some(drafted) = by.plan.and_then(Plan::as_draft) {
             let ops = drafted.ops(op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
-            return self.commit(by, &by.message().unwrap_or_default(), ops).map(|authored| vec![authored]);
+            return self.encode_and_apply(by, &by.message().unwrap_or_default(), ops).map(|authored| vec![authored]);
         }
 
         let authored = match edit {
@@ -42,23 +42,22 @@ impl AutomergeDocument {
             Edit::Delete => return self.delete(by),
             _ if self.is_plain_creation(by, edit) => self.create(by, edit, deleted)?,
             Edit::Put(_) | Edit::MergePatch(_) | Edit::JsonPatch(_) | Edit::Increment { .. } => {
-                self.commit_edit(by, edit, deleted)?
+                self.apply_edit(by, edit, deleted)?
             }
         };
         Ok(authored.into_iter().collect())
     }
 
     /// Writes and commits an edit, in the first [`Style`] that fits into a change.
-    fn commit_edit(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
+    fn apply_edit(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
         let request = self.request(edit, receipt.as_ref(), deleted, author);
 
         let mut style = self.planned(by).map_or(Style::Exact, |(style, _)| style);
         loop {
-            let result = self
-                .write(by, &request, style)
-                .and_then(|written| self.commit_with_note(by, written, receipt, deleted));
+            let result =
+                self.write(by, &request, style).and_then(|written| self.apply_with_note(by, written, receipt, deleted));
             match (result, style.next()) {
                 (Err(EditRefused::TooLarge), Some(next)) => style = next,
                 (authored, _) => return authored,
@@ -98,7 +97,7 @@ impl AutomergeDocument {
     }
 
     /// Attaches the note and commits the change, unless it has no effect. On error, the document is unchanged.
-    fn commit_with_note(
+    fn apply_with_note(
         &mut self,
         by: Signature<'_>,
         written: Written,
@@ -110,11 +109,11 @@ impl AutomergeDocument {
         }
 
         let ops = written.with_note(recreates, receipt, by.replays);
-        self.commit(by, &by.message().unwrap_or_default(), ops).map(Some)
+        self.encode_and_apply(by, &by.message().unwrap_or_default(), ops).map(Some)
     }
 
     /// Encodes a local change and applies it. On error, the document is unchanged.
-    fn commit(&mut self, by: Signature<'_>, message: &str, ops: Vec<Op>) -> Result<Authored, EditRefused> {
+    fn encode_and_apply(&mut self, by: Signature<'_>, message: &str, ops: Vec<Op>) -> Result<Authored, EditRefused> {
         let operations = Operations::from_ops(ops.iter(), op::author(&by.actor.0).as_slice());
         let authored = self.encode(by, message, &operations)?;
         self.built.apply_local(authored.clone());
@@ -154,7 +153,7 @@ impl AutomergeDocument {
 
     /// A delete cannot name its editor, or say that it is an expiry, so an empty change precedes it.
     fn delete(&mut self, by: Signature<'_>) -> Result<Vec<Authored>, EditRefused> {
-        if by.horizon.is_some_and(|horizon| !horizon.covers(&provenance::lineage(self.built.state()).horizon)) {
+        if by.horizon.is_some_and(|horizon| !horizon.includes_all(&provenance::lineage(self.built.state()).horizon)) {
             return Err(EditRefused::EditedSince);
         }
 
@@ -162,20 +161,20 @@ impl AutomergeDocument {
         if let Some(editor) = by.editor {
             let ended = editor.is_expiry().then_some(Lifetime::ENDED);
             if let Some(message) = lifetime::message(ended, by.keeps_deadline, Some(editor)) {
-                authored.push(self.commit_empty(by, &message)?);
+                authored.push(self.apply_empty(by, &message)?);
             }
         }
 
-        authored.push(self.commit_empty(by, DELETE_MESSAGE)?);
+        authored.push(self.apply_empty(by, DELETE_MESSAGE)?);
         Ok(authored)
     }
 
     /// Commits a change without operations, if possible without a state: a work queue deletes documents that it
     /// has only created, and never reads them.
-    fn commit_empty(&mut self, by: Signature<'_>, message: &str) -> Result<Authored, EditRefused> {
+    fn apply_empty(&mut self, by: Signature<'_>, message: &str) -> Result<Authored, EditRefused> {
         let last = match self.built.source().changes().last() {
             Some(last) if self.built.is_unbuilt() && last.header.actor == *by.actor => &last.header,
-            Some(_) | None => return self.commit(by, message, Vec::new()),
+            Some(_) | None => return self.encode_and_apply(by, message, Vec::new()),
         };
 
         let envelope = Envelope {
@@ -192,7 +191,7 @@ impl AutomergeDocument {
     }
 
     /// Commits a client's edit to its branch, in one style. Returns `None` if it has no effect.
-    pub(in crate::documents::automerge) fn commit_to_branch(
+    pub(in crate::documents::automerge) fn apply_to_branch(
         &mut self,
         by: Signature<'_>,
         edit: &Edit,
@@ -203,7 +202,7 @@ impl AutomergeDocument {
         let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
         let request = self.request(edit, Some(&receipt), deleted, author);
         let written = self.write(by, &request, style)?;
-        self.commit_with_note(by, written, Some(receipt), deleted)
+        self.apply_with_note(by, written, Some(receipt), deleted)
     }
 
     /// Writes the edit in the first [`Style`] that fits into a change, or else in the last.

@@ -89,11 +89,11 @@ impl Digest {
         })
     }
 
-    /// The identity of an element that a PUT or merge patch inserts after `neighbour`. The writer raises `attempt`
+    /// The identity of an element that a PUT or merge patch inserts after `neighbour`. The writer raises `number`
     /// until no other element of the list has the result.
-    pub(crate) fn following(neighbour: Self, shape: Self, attempt: u32) -> Self {
+    pub(crate) fn following(neighbour: Self, shape: Self, number: u32) -> Self {
         Self::hash(HashDomain::Following, |hasher| {
-            hasher.update(&neighbour.0).update(&shape.0).update(&attempt.to_le_bytes());
+            hasher.update(&neighbour.0).update(&shape.0).update(&number.to_le_bytes());
         })
     }
 

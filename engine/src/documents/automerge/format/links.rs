@@ -1,7 +1,7 @@
 //! Records which operations stand for a late change.
 //!
 //! A replay gives its values new ids, but later late changes still name the old ones. Another server may replay those,
-//! or the same server after a crash. So each replay stores a [`Link`] in the document: from the actor and sequence
+//! or the same server after a crash. So each replay stores a [`ReplayLink`] in the document: from the actor and sequence
 //! number of the late change, its name, to the range of its own ids. A change writes one value into a field or element,
 //! so the range identifies each value.
 //!
@@ -33,7 +33,7 @@ pub(crate) const CORRECTED_MOVES: (Author, u64) = ([0; size_of::<Author>()], 0);
 const BRANCH_SUFFIX: &[u8; 8] = b"\0branch\0";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Link {
+pub(crate) struct ReplayLink {
     author: [u8; 2],
     counters: RangeInclusive<u32>,
 }
@@ -59,11 +59,11 @@ impl Original {
         }
 
         // A document remembers for ever which actors it covers. A write with a base therefore covers none.
-        let covered = record.first_original();
-        let name = covered.unwrap_or_else(|| branch_name(request));
+        let recorded = record.first_original();
+        let name = recorded.unwrap_or_else(|| branch_name(request));
 
         // A change that only records keys or coverage has no link to its own operations.
-        let is_replay = (covered.is_some() && note.receipt.is_some()) || has_link_to(note, first);
+        let is_replay = (recorded.is_some() && note.receipt.is_some()) || has_link_to(note, first);
         is_replay.then_some(Self { name, request })
     }
 
@@ -73,7 +73,7 @@ impl Original {
     }
 }
 
-impl Link {
+impl ReplayLink {
     pub(crate) fn contains(&self, id: Id) -> bool {
         self.counters.contains(&id.counter) && self.author == author_hash(&id.author)
     }
@@ -100,7 +100,7 @@ pub(crate) fn keys(name: (Author, u64), first: Id, count: u32) -> impl Iterator<
 }
 
 /// The links of all replays of a late change, as far as the document remembers them.
-pub(crate) fn find(receipts: &Receipts, name: (Author, u64)) -> Vec<Link> {
+pub(crate) fn find(receipts: &Receipts, name: (Author, u64)) -> Vec<ReplayLink> {
     receipts.keys_with_prefix(&name_hash(name)).filter_map(parse).collect()
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn find(receipts: &Receipts, name: (Author, u64)) -> Vec<Link> {
 /// all keys.
 pub(crate) fn sole_creator(receipts: &Receipts, root: Id) -> Option<NameHash> {
     let author = author_hash(&root.author);
-    let is_to_root = |link: Link| link.author == author && link.counters == (root.counter..=root.counter);
+    let is_to_root = |link: ReplayLink| link.author == author && link.counters == (root.counter..=root.counter);
     let to_root = receipts.keys_with_prefix(&[]).filter(|key| parse(key).is_some_and(is_to_root));
     let [key] = to_root.collect::<Vec<_>>()[..] else { return None };
 
@@ -124,11 +124,11 @@ pub(crate) fn has_link_to(note: &Note, id: Id) -> bool {
     derived.filter_map(|(key, _)| parse(key)).any(|link| link.contains(id))
 }
 
-fn parse(key: &KeyHash) -> Option<Link> {
+fn parse(key: &KeyHash) -> Option<ReplayLink> {
     let (rest, further) = key.split_last_chunk()?;
     let (rest, first) = rest.split_last_chunk()?;
     let first = u32::from_be_bytes(*first);
-    Some(Link {
+    Some(ReplayLink {
         author: *rest.last_chunk()?,
         counters: first..=first.checked_add(u16::from_be_bytes(*further).into())?,
     })

@@ -128,7 +128,7 @@ impl Note {
     }
 
     /// Whether the change writes a value that reads only list as a conflict.
-    pub(crate) fn has_losers(&self) -> bool {
+    pub(crate) fn writes_rivals(&self) -> bool {
         self.roles.iter().any(|(_, role)| *role == OpRole::Loses)
     }
 

@@ -179,8 +179,8 @@ impl Receipts {
                 && let Some(other) = attempt.increment
                 && !has_seen(other.id)
             {
-                let (original, duplicate) = if other.id > new.id { (new, other) } else { (other, new) };
-                duplicates.push((duplicate, original.counter));
+                let (counted, duplicate) = if other.id > new.id { (new, other) } else { (other, new) };
+                duplicates.push((duplicate, counted.counter));
             }
         }
 

@@ -34,8 +34,8 @@ pub(crate) struct Encoded<'a> {
     columns: Columns<'a>,
 }
 
-/// One operation. [`Rows::predecessors`] has the rest of it.
-pub(crate) struct Row<'a> {
+/// One operation. [`OpRows::predecessors`] has the rest of it.
+pub(crate) struct OpRow<'a> {
     /// `None` for the top-level map.
     pub(crate) container: Option<Reference>,
     pub(crate) address: RowKey<'a>,
@@ -158,8 +158,8 @@ impl<'a> Encoded<'a> {
         std::str::from_utf8(&values[start..]).ok()
     }
 
-    pub(crate) fn rows(&self) -> Rows<'_> {
-        Rows::new(self)
+    pub(crate) fn rows(&self) -> OpRows<'_> {
+        OpRows::new(self)
     }
 
     /// Whether all rows can be read.
@@ -243,7 +243,7 @@ impl<'a> Literal<'a> {
 }
 
 /// Reads all columns in step.
-pub(crate) struct Rows<'a> {
+pub(crate) struct OpRows<'a> {
     change: &'a Encoded<'a>,
     /// What the limits of a change still allow.
     name_bytes_left: u64,
@@ -264,7 +264,7 @@ pub(crate) struct Rows<'a> {
     predecessor_counters: Sums<'a>,
 }
 
-impl<'a> Rows<'a> {
+impl<'a> OpRows<'a> {
     fn new(change: &'a Encoded<'a>) -> Self {
         let columns = &change.columns;
         Self {
@@ -288,12 +288,12 @@ impl<'a> Rows<'a> {
     }
 
     #[inline(always)]
-    pub(crate) fn next(&mut self) -> Option<Row<'a>> {
+    pub(crate) fn next(&mut self) -> Option<OpRow<'a>> {
         let container = self.container()?;
         let address = self.address()?;
         let effect = self.effect()?;
         self.read_predecessors()?;
-        Some(Row { container, address, effect })
+        Some(OpRow { container, address, effect })
     }
 
     /// The predecessors of the last row, ascending.
@@ -440,14 +440,14 @@ impl Sums<'_> {
 /// A run-length encoded column, in which equal neighbours share a run and so do neighbouring literals.
 struct Runs<'a, T> {
     reader: ByteReader<'a>,
-    run: Run,
+    run: RunKind,
     /// The rows that remain in the run.
     left: u64,
     value: Option<T>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Run {
+enum RunKind {
     /// The column is empty, so all its rows are null.
     Omitted,
     /// The first run has not begun.
@@ -460,7 +460,7 @@ enum Run {
 
 impl<'a, T: Copy + PartialEq> Runs<'a, T> {
     const fn new(column: &'a [u8]) -> Self {
-        let run = if column.is_empty() { Run::Omitted } else { Run::Unread };
+        let run = if column.is_empty() { RunKind::Omitted } else { RunKind::Unread };
         Self { reader: ByteReader(column), run, left: 0, value: None }
     }
 
@@ -468,8 +468,8 @@ impl<'a, T: Copy + PartialEq> Runs<'a, T> {
     #[inline(always)]
     fn next(&mut self, read: impl Fn(&mut ByteReader<'a>) -> Option<T>) -> Option<Option<T>> {
         match (self.run, self.left) {
-            (Run::Omitted, _) => return Some(None),
-            (Run::Repeated, 1..) => {}
+            (RunKind::Omitted, _) => return Some(None),
+            (RunKind::Repeated, 1..) => {}
             _ => self.advance(read)?,
         }
         self.left -= 1;
@@ -478,15 +478,15 @@ impl<'a, T: Copy + PartialEq> Runs<'a, T> {
 
     /// Reads the next value, which must differ from the last.
     fn advance(&mut self, read: impl Fn(&mut ByteReader<'a>) -> Option<T>) -> Option<()> {
-        let is_first = self.run == Run::Unread;
+        let is_first = self.run == RunKind::Unread;
         let mut is_null = false;
         if self.left == 0 {
             let count = self.reader.signed()?;
             is_null = count == 0;
             (self.run, self.left) = match count {
-                0 => (Run::Repeated, self.reader.unsigned().filter(|nulls| *nulls > 0)?),
-                2.. => (Run::Repeated, count.unsigned_abs()),
-                ..0 if self.run != Run::Literals => (Run::Literals, count.unsigned_abs()),
+                0 => (RunKind::Repeated, self.reader.unsigned().filter(|nulls| *nulls > 0)?),
+                2.. => (RunKind::Repeated, count.unsigned_abs()),
+                ..0 if self.run != RunKind::Literals => (RunKind::Literals, count.unsigned_abs()),
                 // An encoder writes a single value as a literal, and joins neighbouring runs of literals.
                 _ => return None,
             };

@@ -142,7 +142,7 @@ enum OpName {
 
 /// Where in its container an operation writes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Location {
+enum WritePlace {
     Field(String),
     /// `None` is the list head.
     Element(Option<OpName>),
@@ -154,7 +154,7 @@ enum Location {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct WriteKey {
     container: Option<OpName>,
-    location: Location,
+    location: WritePlace,
     inserts: bool,
     /// Recursive hash of the value.
     content: [u8; 32],
@@ -203,7 +203,7 @@ impl CopyClasses {
             let write = self.write_key(op, content);
             let moved = moved_from
                 .get(&copy.id)
-                .map(|from| WriteKey { location: Location::Moved(self.name(from)), ..write.clone() });
+                .map(|from| WriteKey { location: WritePlace::Moved(self.name(from)), ..write.clone() });
             let class = self
                 .concurrent_class(&write, index, region)
                 .or_else(|| self.concurrent_class(moved.as_ref()?, index, region));
@@ -263,9 +263,9 @@ impl CopyClasses {
 
     fn write_key(&self, op: &Op, content: [u8; 32]) -> WriteKey {
         let location = match &op.key {
-            Key::Map(key) => Location::Field(key.to_string()),
-            Key::Seq(ElementId::Head) => Location::Element(None),
-            Key::Seq(ElementId::Id(id)) => Location::Element(Some(self.name(id))),
+            Key::Map(key) => WritePlace::Field(key.to_string()),
+            Key::Seq(ElementId::Head) => WritePlace::Element(None),
+            Key::Seq(ElementId::Id(id)) => WritePlace::Element(Some(self.name(id))),
         };
         let container = match &op.obj {
             ObjectId::Root => None,

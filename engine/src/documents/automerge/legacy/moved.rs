@@ -39,7 +39,7 @@ type ListId = (u64, ActorId);
 
 /// The elements that one change has deleted from one list, and inserted into it.
 #[derive(Default)]
-struct ListEdits<'a> {
+struct ChangedList<'a> {
     deleted: BTreeSet<&'a OpId>,
     inserted: BTreeSet<OpId>,
 }
@@ -75,7 +75,7 @@ impl<'a> MoveSearch<'a> {
     ) -> Vec<Move> {
         let Some(hash) = change.hash else { return Vec::new() };
         let mut moves = Vec::new();
-        for (list, ListEdits { deleted, inserted }) in changed_lists(change) {
+        for (list, ChangedList { deleted, inserted }) in changed_lists(change) {
             if self.elements_read > ELEMENTS_MAX {
                 break;
             }
@@ -149,15 +149,15 @@ impl<'a> MoveSearch<'a> {
 }
 
 /// What a change does to each list that existed before it.
-fn changed_lists(change: &ExpandedChange) -> BTreeMap<ListId, ListEdits<'_>> {
-    let mut lists: BTreeMap<ListId, ListEdits<'_>> = BTreeMap::new();
+fn changed_lists(change: &ExpandedChange) -> BTreeMap<ListId, ChangedList<'_>> {
+    let mut lists: BTreeMap<ListId, ChangedList<'_>> = BTreeMap::new();
     for (number, op) in change.operations.iter().enumerate() {
         let ObjectId::Id(OpId(counter, actor)) = &op.obj else { continue };
         if *counter >= change.start_op.get() || op.key.is_map_key() {
             continue;
         }
 
-        let ListEdits { deleted, inserted } = lists.entry((*counter, actor.clone())).or_default();
+        let ChangedList { deleted, inserted } = lists.entry((*counter, actor.clone())).or_default();
         if matches!(op.action, OpType::Delete) {
             deleted.extend(op.pred.iter());
         } else if op.insert {

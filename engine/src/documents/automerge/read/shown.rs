@@ -15,12 +15,12 @@ use crate::documents::json::{SCALAR_BYTES, Size, array_index};
 #[derive(Clone, Debug)]
 pub(crate) struct Shown<'a> {
     tree: TreeRef<'a>,
-    group: Group,
+    group: ShownGroup,
 }
 
 /// The stored values that read as one, the greatest id first.
 #[derive(Clone, Debug)]
-enum Group {
+enum ShownGroup {
     One(Serial),
     /// It is empty for a document without a change.
     Several(Box<[Serial]>),
@@ -49,7 +49,10 @@ pub(crate) enum Equality {
 impl<'a> Shown<'a> {
     /// Reads values that unite, of which the one with the greatest id is first.
     pub(crate) fn new(tree: TreeRef<'a>, group: &[Serial]) -> Self {
-        Self { tree, group: if let [only] = group { Group::One(*only) } else { Group::Several(group.into()) } }
+        Self {
+            tree,
+            group: if let [only] = group { ShownGroup::One(*only) } else { ShownGroup::Several(group.into()) },
+        }
     }
 
     /// Reads the winner among the slots of one field or element. `None` if it was removed.
@@ -58,7 +61,7 @@ impl<'a> Shown<'a> {
         if let [slot] = slots
             && let Some(value) = tree.sole_value(*slot)
         {
-            return Some(Self { tree, group: Group::One(value) });
+            return Some(Self { tree, group: ShownGroup::One(value) });
         }
         Self::from_concurrent(tree, slots)
     }
@@ -76,7 +79,7 @@ impl<'a> Shown<'a> {
     /// The scalar, or the kind of the container. A counter has its total.
     #[inline(always)]
     pub(crate) fn literal(&self) -> Literal<'a> {
-        if let Group::One(value) = self.group
+        if let ShownGroup::One(value) = self.group
             && !self.tree.has(value, Flag::Incremented)
         {
             return self.tree.literal(value);
@@ -97,18 +100,18 @@ impl<'a> Shown<'a> {
     pub(crate) fn children(&self) -> ShownChildren<'a> {
         let tree = self.tree;
         let source = match self.group {
-            Group::One(container) if !tree.has(container, Flag::Tangled) => {
+            ShownGroup::One(container) if !tree.has(container, Flag::Tangled) => {
                 ChildSource::Slots(tree.tree.slots(container))
             }
-            Group::One(_) | Group::Several(_) => ChildSource::Resolved(self.resolved_children().into_iter()),
+            ShownGroup::One(_) | ShownGroup::Several(_) => ChildSource::Resolved(self.resolved_children().into_iter()),
         };
         ShownChildren { tree, source }
     }
 
     pub(crate) fn field(&self, name: &str) -> Option<Self> {
         match &self.group {
-            Group::One(map) => Self::from_slots(self.tree, &[self.tree.field(*map, name)?]),
-            Group::Several(maps) => Self::from_slots(self.tree, &self.tree.fields(maps, name)),
+            ShownGroup::One(map) => Self::from_slots(self.tree, &[self.tree.field(*map, name)?]),
+            ShownGroup::Several(maps) => Self::from_slots(self.tree, &self.tree.fields(maps, name)),
         }
     }
 
@@ -249,8 +252,8 @@ impl<'a> Shown<'a> {
 
     fn group(&self) -> &[Serial] {
         match &self.group {
-            Group::One(value) => std::slice::from_ref(value),
-            Group::Several(values) => values,
+            ShownGroup::One(value) => std::slice::from_ref(value),
+            ShownGroup::Several(values) => values,
         }
     }
 

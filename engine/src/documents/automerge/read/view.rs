@@ -27,7 +27,7 @@ pub(crate) use self::array::{Array, Element, ElementOrigin, Piece, StoredElement
 use super::groups::groups;
 use super::shown::{Equality, Shown, field_slots};
 use crate::documents::automerge::format::{Digest, Id, Literal};
-use crate::documents::automerge::trees::{Flag, History, ReplacedLife, Roots, Serial, Serials, TreeRef, Trees};
+use crate::documents::automerge::trees::{Flag, History, LifeRoots, ReplacedLife, Serial, Serials, TreePair, TreeRef};
 use crate::documents::json::Size;
 
 /// The value of a field or element.
@@ -96,19 +96,19 @@ pub(crate) enum Peek<'a> {
 /// Reads the slots of the merged tree as items.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ViewReader<'a> {
-    pub(crate) trees: &'a Trees,
+    pub(crate) trees: &'a TreePair,
     history: &'a History,
     /// The life that the values belong to, if a later creation has replaced it.
     life: Option<&'a ReplacedLife>,
 }
 
 impl<'a> ViewReader<'a> {
-    pub(crate) const fn new(trees: &'a Trees, history: &'a History) -> Self {
+    pub(crate) const fn new(trees: &'a TreePair, history: &'a History) -> Self {
         Self { trees, history, life: None }
     }
 
     /// The closed view of the document.
-    pub(crate) fn document(self, roots: &'a Roots) -> Object<'a> {
+    pub(crate) fn document(self, roots: &'a LifeRoots) -> Object<'a> {
         Object { replaced_lives: &roots.replaced, ..self.object(&roots.shown) }
     }
 

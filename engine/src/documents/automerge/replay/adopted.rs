@@ -63,7 +63,7 @@ impl AdoptedDuplicates {
         let old = log.tree();
         let present = unknown.present;
         let insertion = old.slot_of(written);
-        if old.is_loser(written) || (written == insertion && self.by_insertion.contains_key(&insertion)) {
+        if old.is_written_as_rival(written) || (written == insertion && self.by_insertion.contains_key(&insertion)) {
             return None;
         }
 

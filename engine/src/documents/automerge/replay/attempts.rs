@@ -7,7 +7,7 @@
 //! | belongs to a [later PUT](super::retried_puts) | The array has an equal element that the old log does not know. |
 //!
 //! The replay then leaves its own element out. It does not insert both and remove one: a concurrent replay or
-//! correction could remove the other. [`OtherAttempts::overtaking_copy`] is the one exception.
+//! correction could remove the other. [`OtherAttempts::overtaking_duplicate`] is the one exception.
 
 use super::adopted::Candidates;
 use super::counterparts::Counterparts;
@@ -28,7 +28,7 @@ impl<'a> OtherAttempts<'a> {
     pub(super) fn new(change: &'a LateChange, found: &mut Counterparts<'_>, retried_puts: &'a RetriedPuts) -> Self {
         let is_retried = change.is_retried_in(found.present);
         if is_retried {
-            found.note_retried(change);
+            found.mark_retried(change);
         }
         Self { change, is_retried, retried_puts }
     }
@@ -60,11 +60,11 @@ impl<'a> OtherAttempts<'a> {
             found.adopt_equal(value, Candidates::All);
             return true;
         }
-        self.adopt_copy(value, found).is_some()
+        self.adopt_from_later_put(value, found).is_some()
     }
 
     /// Finds the element that the retry of a later PUT has brought along in its body.
-    pub(super) fn adopt_copy(&self, value: Serial, found: &mut Counterparts<'_>) -> Option<Serial> {
+    pub(super) fn adopt_from_later_put(&self, value: Serial, found: &mut Counterparts<'_>) -> Option<Serial> {
         if !self.retried_puts.has_any_after(self.change) {
             return None;
         }
@@ -77,7 +77,7 @@ impl<'a> OtherAttempts<'a> {
     ///
     /// A [correction](crate::documents::automerge::corrections) also prefers the element of a JSON Patch, so it cannot
     /// remove the one that remains.
-    pub(super) fn overtaking_copy(&self, value: Serial, found: &mut Counterparts<'_>) -> Serials {
+    pub(super) fn overtaking_duplicate(&self, value: Serial, found: &mut Counterparts<'_>) -> Serials {
         let old = found.old.tree();
         let present = found.tree();
         let put = self.retried_puts.next_into(found.old, value, self.change);
@@ -88,12 +88,13 @@ impl<'a> OtherAttempts<'a> {
         }
 
         let own = found.live_slots(value);
-        let copy = found.adopt_equal(value, Candidates::All).filter(|copy| !own.is_empty() && !own.contains(copy));
-        let values = present.live_descending(copy.as_slice());
+        let duplicate =
+            found.adopt_equal(value, Candidates::All).filter(|duplicate| !own.is_empty() && !own.contains(duplicate));
+        let values = present.live_descending(duplicate.as_slice());
 
-        let is_unedited = |copy: &Serial| {
-            !present.has(*copy, Flag::Contested)
-                && Some(Shown::new(present, &[*copy]).shape()) == old.first_shape(value)
+        let is_unedited = |duplicate: &Serial| {
+            !present.has(*duplicate, Flag::Contested)
+                && Some(Shown::new(present, &[*duplicate]).shape()) == old.first_shape(value)
         };
         if values.iter().all(is_unedited) { values } else { Serials::new() }
     }

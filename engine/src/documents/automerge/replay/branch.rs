@@ -34,7 +34,7 @@ use crate::documents::automerge::document::AutomergeDocument;
 pub(crate) use crate::documents::automerge::format::requests::is_silent;
 use crate::documents::automerge::format::{Encoded, Receipt, branch_request, delete_after, direct_request, links};
 use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::trees::{Datum, Pool, StepAction, Steps};
+use crate::documents::automerge::trees::{Datum, Pool, StepAction, TreeSteps};
 use crate::documents::automerge::write::{Plan, Style};
 use crate::documents::{
     Actor, Authored, CHANGE_OPS_MAX, ChangeHeader, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, Editor,
@@ -151,7 +151,7 @@ impl ClientVersion {
 
         // No earlier release reads a branch, so it needs no copies for the plain tree. A creation has none anyway.
         let style = if is_deleted { Style::Exact } else { Style::MergedOnly };
-        let Some(last) = self.document.commit_to_branch(by, request.edit, receipt, is_deleted, style)? else {
+        let Some(last) = self.document.apply_to_branch(by, request.edit, receipt, is_deleted, style)? else {
             return Ok(None);
         };
 
@@ -222,7 +222,7 @@ impl Branch {
         let permit = Permit {
             own: BTreeSet::from([change.actor()]),
             purged: BTreeSet::new(),
-            covers_others: false,
+            writes_for_others: false,
             counts_for_others: false,
             may_revive: true,
             yields: false,
@@ -237,7 +237,7 @@ impl Branch {
         let retried_puts = RetriedPuts::default();
         let mut translation = Translation::new(change, counterparts, &permit, &retried_puts);
         translation.remove_duplicates(&self.duplicates_in(present, change));
-        let (mut drafted, copied) = translation.with_previous(self.previous.as_ref()).run();
+        let (mut drafted, as_rivals) = translation.with_previous(self.previous.as_ref()).run();
         naming::carry_original(
             &mut drafted,
             change,
@@ -245,7 +245,7 @@ impl Branch {
         );
         Ok(DraftedReplay {
             plan: Plan::from_draft(drafted).with_key(self.receipt.key()),
-            is_stranded: !copied.is_empty(),
+            is_stranded: !as_rivals.is_empty(),
         })
     }
 
@@ -278,7 +278,7 @@ pub(crate) fn carried_change(chunk: &[u8]) -> Option<Authored> {
     branch_request(chunk)?;
 
     let mut pool = Pool::default();
-    let mut change = Steps::decode(chunk, &mut pool).ok()?;
+    let mut change = TreeSteps::decode(chunk, &mut pool).ok()?;
     change.take_note(&mut pool).ok()?;
     let [.., carrier, _clears_scratch_field] = change.steps[..] else { return None };
     let StepAction::Set(Datum::Text(text)) = carrier.action else { return None };

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::adopted::{AdoptedDuplicates, Candidates, UnknownElements};
 use super::old_log::{LateChange, OldLog};
-use crate::documents::automerge::format::{ByOperation, Id, Link, links};
+use crate::documents::automerge::format::{ByOperation, Id, ReplayLink, links};
 use crate::documents::automerge::read;
 use crate::documents::automerge::state::DocumentState;
 use crate::documents::automerge::trees::{Datum, Flag, Layout, Serial, Serials, TreeRef};
@@ -25,10 +25,10 @@ use crate::documents::automerge::trees::{Datum, Flag, Layout, Serial, Serials, T
 #[derive(Debug, Default)]
 pub(super) struct Traces {
     /// By the index of the late change.
-    changes: BTreeMap<usize, Trace>,
+    changes: BTreeMap<usize, ChangeTrace>,
     adopted: AdoptedDuplicates,
     /// The old values that the document shows as conflicts.
-    copied: BTreeSet<Serial>,
+    as_rivals: BTreeSet<Serial>,
     seen_attempts: SeenAttempts,
 }
 
@@ -42,8 +42,8 @@ pub(super) struct SeenAttempts {
 
 /// How a late change has reached the present document.
 #[derive(Debug, Default)]
-struct Trace {
-    links: Vec<Link>,
+struct ChangeTrace {
+    links: Vec<ReplayLink>,
     /// Some of its values have arrived without a link.
     has_unlinked_values: bool,
     /// Its elements may have arrived with other identities.
@@ -63,7 +63,7 @@ pub(super) struct Counterparts<'a> {
     /// For an old list, the number of each position of its counterparts in array order.
     orders: BTreeMap<Serial, BTreeMap<Serial, usize>>,
     unknown: UnknownElements<'a>,
-    corrected_moves: Vec<Link>,
+    corrected_moves: Vec<ReplayLink>,
 }
 
 /// What only a pass over a present list can find.
@@ -103,7 +103,7 @@ impl Traces {
 
         let is_retried = present.receipts.attempts_of(&change.receipt) > links.len();
         let may_have_other_identities = links.is_empty() || (is_retried && change.inserts_by_diff);
-        let trace = Trace {
+        let trace = ChangeTrace {
             has_unlinked_values: links.is_empty() || is_retried,
             may_have_other_identities,
             is_fresh: false,
@@ -113,21 +113,21 @@ impl Traces {
     }
 
     /// Call for a change whose values another change may have written.
-    pub(super) fn note_retried(&mut self, change: &LateChange) {
+    pub(super) fn mark_retried(&mut self, change: &LateChange) {
         let trace = self.changes.entry(change.index).or_default();
         trace.has_unlinked_values = true;
         trace.may_have_other_identities = change.inserts_by_diff;
     }
 
-    pub(super) fn note_replayed(&mut self, change: &LateChange, present: &DocumentState, copied: BTreeSet<Serial>) {
+    pub(super) fn mark_replayed(&mut self, change: &LateChange, present: &DocumentState, as_rivals: BTreeSet<Serial>) {
         let trace = self.changes.entry(change.index).or_default();
         trace.links = links::find(&present.receipts, change.name());
         trace.is_fresh = true;
-        self.copied.extend(copied);
+        self.as_rivals.extend(as_rivals);
     }
 }
 
-impl Trace {
+impl ChangeTrace {
     fn links_to(&self, id: Id) -> bool {
         self.links.iter().any(|link| link.contains(id))
     }
@@ -155,7 +155,7 @@ impl<'a> Counterparts<'a> {
     /// The top-level map that shows an old life, or would if the document were not deleted.
     pub(super) fn root(&self, root: Serial) -> Option<Serial> {
         let trace = self.old.creation_of(root).and_then(|creation| self.traces.changes.get(&creation.index));
-        let has_arrived_in = |shown: Serial, trace: &Trace| {
+        let has_arrived_in = |shown: Serial, trace: &ChangeTrace| {
             trace.links_to(self.tree().id(shown)) || (trace.links.is_empty() && self.old.shows(root))
         };
         let mut shown = self.present.roots.shown.iter().copied();
@@ -176,8 +176,8 @@ impl<'a> Counterparts<'a> {
     fn is_same_life(&self, root: Serial, shown: Serial) -> bool {
         // A base of release 0.1.0 gives all that it holds one nameless life.
         let ids = [self.old.tree().id(root), self.tree().id(shown)];
-        let may_be_in_base = self.old.creation_of(root).is_none() && ids[0].counter >= ids[1].counter;
-        ids[0] == ids[1] || (ids.contains(&Id::ROOT) && may_be_in_base)
+        let may_be_in_snapshot = self.old.creation_of(root).is_none() && ids[0].counter >= ids[1].counter;
+        ids[0] == ids[1] || (ids.contains(&Id::ROOT) && may_be_in_snapshot)
     }
 
     /// The live counterpart of a container or counter, followed by the values that read as one with it. Empty if it or
@@ -354,8 +354,8 @@ impl<'a> Counterparts<'a> {
         }
     }
 
-    pub(super) fn note_retried(&mut self, change: &LateChange) {
-        self.traces.note_retried(change);
+    pub(super) fn mark_retried(&mut self, change: &LateChange) {
+        self.traces.mark_retried(change);
     }
 
     /// Whether the running replay has created a container or counter, so that nobody else has written into it.
@@ -379,8 +379,8 @@ impl<'a> Counterparts<'a> {
     }
 
     /// Whether the document shows a copy of an old value as a conflict.
-    pub(super) fn is_copied(&self, value: Serial) -> bool {
-        self.traces.copied.contains(&value)
+    pub(super) fn is_shown_as_rival(&self, value: Serial) -> bool {
+        self.traces.as_rivals.contains(&value)
     }
 
     /// The markers of these present insertions that no move has superseded.
@@ -476,10 +476,10 @@ impl<'a> Counterparts<'a> {
         let are_counters = matches!(old.datum(value), Datum::Counter(_))
             && (tree.is_counter(candidate) || tree.literal(candidate).value() == old.literal(value).value());
         (are_counters || old.literal(value) == tree.literal(candidate))
-            && old.is_loser(value) == tree.is_loser(candidate)
+            && old.is_written_as_rival(value) == tree.is_written_as_rival(candidate)
     }
 
-    fn trace_of(&self, serial: Serial) -> Option<&Trace> {
+    fn trace_of(&self, serial: Serial) -> Option<&ChangeTrace> {
         self.traces.changes.get(&self.old.change_of(serial)?.index)
     }
 }

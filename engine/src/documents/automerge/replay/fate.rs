@@ -54,12 +54,12 @@ pub(super) fn decide(change: &LateChange, found: &Counterparts<'_>, permit: &Per
         return Fate::Merged;
     }
 
-    let is_covered = change.is_covered_by(present);
+    let is_recorded = change.is_recorded_in(present);
     let may_be_listed = is_own && change.progress_in(present).conflicts >= change.seq();
-    if change.stamp.is_delete && (may_be_listed || !is_covered) && ends_shown_life(change, found) {
+    if change.stamp.is_delete && (may_be_listed || !is_recorded) && ends_shown_life(change, found) {
         return Fate::Deletes;
     }
-    if is_covered {
+    if is_recorded {
         return Fate::Replayed { may_be_listed: may_be_listed && !change.is_silent && old.has_lasted(change) };
     }
 

@@ -16,14 +16,14 @@ pub(super) fn carry_original(drafted: &mut Drafted, change: &LateChange, text: &
 
 /// Makes a draft the replay of a late change, and an attempt of its request.
 pub(super) fn name_original(drafted: &mut Drafted, change: &LateChange, record: ReplayRecord) {
-    *drafted.record_mut() = record;
+    *drafted.replay_record_mut() = record;
     name_request(drafted, change);
 
     if !change.added.is_empty() || change.created.is_some() {
         drafted.link_to(change.name());
     }
     if drafted.has_insertions() && change.index < CHANGES_WITH_ELEMENT_KEYS {
-        drafted.record_mut().keys.push((key_of_elements(&change.actor(), change.seq()), EditHash::default()));
+        drafted.replay_record_mut().keys.push((key_of_elements(&change.actor(), change.seq()), EditHash::default()));
     }
 }
 
@@ -31,6 +31,6 @@ fn name_request(drafted: &mut Drafted, change: &LateChange) {
     if change.keeps_receipt {
         drafted.set_receipt(change.receipt);
     } else {
-        drafted.record_mut().keys.insert(0, change.receipt.hashes());
+        drafted.replay_record_mut().keys.insert(0, change.receipt.hashes());
     }
 }

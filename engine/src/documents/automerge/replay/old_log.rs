@@ -13,7 +13,7 @@ use crate::documents::automerge::format::{
 };
 use crate::documents::automerge::read::Shown;
 use crate::documents::automerge::state::{DocumentState, HeldChange, Invalid, Rules};
-use crate::documents::automerge::trees::{Datum, Journal, Life, Pool, Serial, Stamp, Steps, TreeRef};
+use crate::documents::automerge::trees::{Datum, Journal, Life, Pool, Serial, Stamp, TreeRef, TreeSteps};
 use crate::documents::lineage::{DERIVED_KEY, EditHash, KeyHash, ReplayRecord, Replayed, derived_key};
 use crate::documents::{ChangeHeader, Document, Editor};
 use crate::time::Wall;
@@ -139,7 +139,7 @@ impl OldLog {
 
     /// Whether a document has merged or replayed an operation of this log.
     pub(super) fn has_reached(&self, operation: Id, present: &DocumentState) -> bool {
-        self.change_with(operation).is_none_or(|change| change.is_covered_by(present))
+        self.change_with(operation).is_none_or(|change| change.is_recorded_in(present))
     }
 
     fn change_with(&self, operation: Id) -> Option<&LateChange> {
@@ -246,7 +246,7 @@ impl OldLog {
     }
 
     fn apply(&mut self, held: &HeldChange) -> Option<(Arc<Stamp>, Journal)> {
-        let steps = Steps::decode(&held.chunk, &mut self.state.trees.pool).ok()?;
+        let steps = TreeSteps::decode(&held.chunk, &mut self.state.trees.pool).ok()?;
         self.state.trees.merged.begin_journal();
         if self.state.apply(&held.header, steps) == Err(Invalid::Header) {
             return None;
@@ -380,20 +380,21 @@ impl LateChange {
     }
 
     /// Whether a document has merged or replayed this change, or else all of its originals.
-    pub(super) fn is_covered_by(&self, present: &DocumentState) -> bool {
+    pub(super) fn is_recorded_in(&self, present: &DocumentState) -> bool {
         if links::is_branch_actor(&self.actor()) {
             return present.receipts.attempts_of(&self.receipt) > 0;
         }
 
         let last_seq = |progress: Replayed| if self.counts { progress.increments } else { progress.fields };
-        let is_covered = |(actor, done): &(Author, Replayed)| last_seq(present.progress(actor)) >= last_seq(*done);
+        let is_recorded = |(actor, done): &(Author, Replayed)| last_seq(present.progress(actor)) >= last_seq(*done);
         let originals = &self.record.changes;
-        last_seq(self.progress_in(present)) >= self.seq() || (!originals.is_empty() && originals.iter().all(is_covered))
+        last_seq(self.progress_in(present)) >= self.seq()
+            || (!originals.is_empty() && originals.iter().all(is_recorded))
     }
 
     /// Whether a document has another attempt of its request.
     pub(super) fn is_retried_in(&self, present: &DocumentState) -> bool {
-        present.receipts.attempts_of(&self.receipt) > 0 && !self.is_covered_by(present)
+        present.receipts.attempts_of(&self.receipt) > 0 && !self.is_recorded_in(present)
     }
 
     fn has_operations(&self) -> bool {
@@ -421,7 +422,7 @@ fn note_of(held: &HeldChange) -> Option<Note> {
         return Some(Note::default());
     }
     let mut pool = Pool::default();
-    Steps::decode(&held.chunk, &mut pool).ok()?.take_note(&mut pool).ok()?
+    TreeSteps::decode(&held.chunk, &mut pool).ok()?.take_note(&mut pool).ok()?
 }
 
 /// The request that a change carries out or replays. A change without one gets a key that every server derives alike.

@@ -13,7 +13,7 @@ pub(crate) struct Permit {
     /// The actors of the old log that the cluster has purged. A document that they have created must not return.
     pub(crate) purged: BTreeSet<ActorBytes>,
     /// Whether to replay other authors' changes even if no change of this server follows them.
-    pub(crate) covers_others: bool,
+    pub(crate) writes_for_others: bool,
     /// Whether to replay other authors' increments.
     pub(crate) counts_for_others: bool,
     /// Whether a late edit may undo the document's delete, as a concurrent edit would.

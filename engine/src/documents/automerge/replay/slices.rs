@@ -133,7 +133,7 @@ impl Replay {
         let present = destination.document()?.built.state();
 
         // A full disk or another rebuild can have taken the earlier slices back.
-        if cursor.last_replayed.is_some_and(|last| !old.changes()[last].is_covered_by(present)) {
+        if cursor.last_replayed.is_some_and(|last| !old.changes()[last].is_recorded_in(present)) {
             *cursor = ReplayCursor::default();
         }
         if cursor.next == 0 {
@@ -162,7 +162,7 @@ impl Slice<'_> {
             }
             *room = room.saturating_sub(1 + change.work() / OPS_PER_CHANGE);
 
-            let is_in_scope = self.permit.covers_others || Some(change.index) <= last_own;
+            let is_in_scope = self.permit.writes_for_others || Some(change.index) <= last_own;
             self.handle_change(change, is_in_scope)?;
             self.cursor.next += 1;
         }
@@ -196,7 +196,7 @@ impl Slice<'_> {
             }
             Fate::Void if is_in_scope => {
                 if change.is_retried_in(present) {
-                    self.cursor.traces.note_retried(change);
+                    self.cursor.traces.mark_retried(change);
                 }
                 self.defer(change);
             }
@@ -224,11 +224,11 @@ impl Slice<'_> {
         // A creation covers the deleted lives before it at once. If another server replays one of them concurrently, a
         // correction can then tell that it has ended. An actor with an awaited change may have written into another
         // life.
-        let mut record = self.record_of(change);
+        let mut record = self.replay_record_of(change);
         if change.created.is_some() {
             let ReplayCursor { unrecorded, outcome, .. } = &*self.cursor;
             let is_ended = |actor: &ActorBytes| *actor != change.name().0 && !outcome.awaited.contains_key(actor);
-            record.cover(unrecorded.changes.iter().copied().filter(|(actor, _)| is_ended(actor)));
+            record.add_progress(unrecorded.changes.iter().copied().filter(|(actor, _)| is_ended(actor)));
         }
 
         let present = &*self.destination.document()?.built.state();
@@ -237,10 +237,10 @@ impl Slice<'_> {
         if !change.removed_elements(self.old.tree()).is_empty() {
             translation.remove_duplicates(self.duplicates.get_or_insert_with(|| KnownDuplicates::from_state(present)));
         }
-        let (mut drafted, copied) = translation.run();
+        let (mut drafted, as_rivals) = translation.run();
         naming::name_original(&mut drafted, change, record);
         planted!(self.permit.faults, ReplayUnkeyed, drafted.forget_receipt());
-        planted!(self.permit.faults, ReplayUnrecorded, drafted.forget_record());
+        planted!(self.permit.faults, ReplayUnrecorded, drafted.forget_replay_record());
 
         if !self.write(ReplayWrite { plan: Some(&Plan::from_draft(drafted)), ..by }) {
             // Its record or its copies have made the change too large.
@@ -251,7 +251,7 @@ impl Slice<'_> {
         sometimes!("replayed for another author", !self.is_own(change));
 
         let present = &*self.destination.document()?.built.state();
-        self.cursor.traces.note_replayed(change, present, copied);
+        self.cursor.traces.mark_replayed(change, present, as_rivals);
         self.cursor.outcome.has_written = true;
         self.latest = self.latest.max(change.wall);
         planted!(self.permit.faults, ReplayUnrecorded, return Some(()));
@@ -300,7 +300,7 @@ impl Slice<'_> {
         }
 
         let has_seen_all = !self.old.state().exists() && self.old.lacked_changes(present) == self.cursor.written;
-        let may_delete = self.is_own(delete) || self.permit.covers_others;
+        let may_delete = self.is_own(delete) || self.permit.writes_for_others;
         let by = ReplayWrite { wall: delete.wall, editor: delete.user(), ..ReplayWrite::default() };
         if has_seen_all && may_delete && self.destination.write(&Edit::Delete, by) {
             self.cursor.outcome.has_written = true;
@@ -314,7 +314,7 @@ impl Slice<'_> {
     }
 
     fn await_author(&mut self, change: &LateChange, fields: BTreeSet<String>) {
-        self.cursor.traces.note_retried(change);
+        self.cursor.traces.mark_retried(change);
         self.cursor.outcome.awaited.insert(change.actor(), change.seq());
         self.cursor.outcome.awaited_fields.extend(fields);
     }
@@ -324,31 +324,31 @@ impl Slice<'_> {
         self.cursor.outcome.listed.extend(fields);
 
         // The mark makes another copy of the change list it too, although later replays cover its sequence number.
-        let covered = if self.is_own(change) { self.record_of(change).changes } else { Vec::new() };
+        let progress = if self.is_own(change) { self.replay_record_of(change).changes } else { Vec::new() };
         let mark = (change.actor(), Replayed { conflicts: change.seq(), ..Replayed::default() });
-        if self.is_own(change) || self.permit.covers_others {
-            self.cursor.unrecorded.cover(covered.into_iter().chain([mark]));
+        if self.is_own(change) || self.permit.writes_for_others {
+            self.cursor.unrecorded.add_progress(progress.into_iter().chain([mark]));
         }
     }
 
     /// Records a change that needs no replay at the end of the slice.
     fn defer(&mut self, change: &LateChange) {
-        let ReplayRecord { changes, keys } = self.record_of(change);
+        let ReplayRecord { changes, keys } = self.replay_record_of(change);
         let unrecorded = &mut self.cursor.unrecorded;
-        unrecorded.cover(changes);
+        unrecorded.add_progress(changes);
         if unrecorded.keys.len() < IDEMPOTENCY_KEYS_KEPT {
             unrecorded.keys.extend(keys.into_iter().chain(change.client_key()));
         }
     }
 
     /// The record that covers a change. If that is itself a replay, it covers its originals too.
-    fn record_of(&self, change: &LateChange) -> ReplayRecord {
+    fn replay_record_of(&self, change: &LateChange) -> ReplayRecord {
         let has_counted_all = self.is_own(change)
             || (self.permit.counts_for_others && !self.cursor.outcome.awaited.contains_key(&change.actor()));
         let increments = if has_counted_all { change.seq() } else { 0 };
 
         let mut record = change.record.clone();
-        record.cover([(change.actor(), Replayed { fields: change.seq(), increments, conflicts: 0 })]);
+        record.add_progress([(change.actor(), Replayed { fields: change.seq(), increments, conflicts: 0 })]);
         record
     }
 

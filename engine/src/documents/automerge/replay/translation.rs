@@ -5,7 +5,7 @@
 //! [counterparts](super::counterparts). An `Id` always belongs to the present document.
 //!
 //! In a merge, a write into a removed value would be stranded, and reads would list that value as a conflict. A replay
-//! is concurrent with nothing, so it writes a copy of the value [as a loser](Draft::put_loser), which reads list in the
+//! is concurrent with nothing, so it writes a copy of the value [as a loser](Draft::put_rival), which reads list in the
 //! same way.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ pub(super) struct Translation<'a> {
     /// The list and the id of each position that this change has placed.
     positions: BTreeMap<Serial, (Id, Id)>,
     /// The old values that this change writes as losers.
-    copied: BTreeSet<Serial>,
+    as_rivals: BTreeSet<Serial>,
     /// See [`Translation::with_previous`].
     previous: Option<&'a DocumentState>,
 }
@@ -60,7 +60,7 @@ impl<'a> Translation<'a> {
             yields: permit.yields,
             containers: BTreeMap::new(),
             positions: BTreeMap::new(),
-            copied: BTreeSet::new(),
+            as_rivals: BTreeSet::new(),
             previous: None,
         }
     }
@@ -94,7 +94,7 @@ impl<'a> Translation<'a> {
         for &(counter, by) in &change.increments {
             self.increment(counter, by);
         }
-        (self.draft.finish(), self.copied)
+        (self.draft.finish(), self.as_rivals)
     }
 
     /// Replays a creation of the document. It replaces the present fields if its author had seen them deleted.
@@ -123,7 +123,7 @@ impl<'a> Translation<'a> {
         let roots = present.roots.lives.iter().filter_map(|life| self.present.pool.serial(life.root));
         let fields = roots.flat_map(|root| self.present.tree.children(root));
         for value in fields.filter(|value| search.finds_at(*value)).collect::<Vec<_>>() {
-            self.draft.keep_as_loser(&[value]);
+            self.draft.keep_as_rival(&[value]);
         }
     }
 
@@ -131,7 +131,7 @@ impl<'a> Translation<'a> {
         let mut counterparts = self.found.values(value);
         counterparts.extend(self.conflict_of_replaced_life(value));
         if counterparts.is_empty() {
-            return self.renew_copy_around(value);
+            return self.renew_rival_around(value);
         }
         counterparts.retain(|counterpart| !self.draft.overwrites(*counterpart));
         if counterparts.is_empty() {
@@ -143,7 +143,7 @@ impl<'a> Translation<'a> {
             // A counterpart that is a conflict already can simply stay one.
             sometimes!("late removal strands a write");
             counterparts.retain(|counterpart| self.present.is_live(*counterpart));
-            self.draft.keep_as_loser(&counterparts);
+            self.draft.keep_as_rival(&counterparts);
         }
         for counterpart in counterparts {
             self.draft.overwrite(counterpart);
@@ -195,8 +195,8 @@ impl<'a> Translation<'a> {
         }
         if self.attempts.has_inserted(value, &mut self.found) {
             sometimes!("late insertion found retried");
-            for copy in self.attempts.overtaking_copy(value, &mut self.found) {
-                self.draft.overwrite(copy);
+            for duplicate in self.attempts.overtaking_duplicate(value, &mut self.found) {
+                self.draft.overwrite(duplicate);
             }
             return None;
         }
@@ -207,7 +207,7 @@ impl<'a> Translation<'a> {
             return Some(self.write(value, self.present.target(slot)));
         }
 
-        if self.attempts.adopt_copy(value, &mut self.found).is_some() {
+        if self.attempts.adopt_from_later_put(value, &mut self.found).is_some() {
             return None;
         }
         Some(self.write_element(value, value, list))
@@ -219,7 +219,7 @@ impl<'a> Translation<'a> {
         let slot = self.old.slot_of(value);
 
         // One body of a PUT can replace an element on one server, and insert it on another.
-        let needs_element = !self.old.is_loser(value) && self.remaining_slot(slot).is_none();
+        let needs_element = !self.old.is_written_as_rival(value) && self.remaining_slot(slot).is_none();
         if needs_element && self.attempts.has_inserted_instead(value, &mut self.found) {
             return None;
         }
@@ -252,7 +252,7 @@ impl<'a> Translation<'a> {
         self.positions.insert(position, (container, id));
 
         // The first elements of a list derive their identities from their order.
-        if !self.is_own(self.old.container(value)) && !self.old.is_loser(value) {
+        if !self.is_own(self.old.container(value)) && !self.old.is_written_as_rival(value) {
             self.draft.identify(id, self.found.old.replayed_identity(value));
         }
         id
@@ -260,8 +260,8 @@ impl<'a> Translation<'a> {
 
     fn write(&mut self, value: Serial, target: Target) -> Id {
         let literal = self.old.literal(value);
-        if self.old.is_loser(value) || (self.yields && self.has_rival(value)) {
-            return self.draft.put_loser(target, literal.atom());
+        if self.old.is_written_as_rival(value) || (self.yields && self.has_rival(value)) {
+            return self.draft.put_rival(target, literal.atom());
         }
 
         // Release 0.1.0 turns an integer into a counter by overwriting it with the total, which is no amount to add.
@@ -287,7 +287,7 @@ impl<'a> Translation<'a> {
     /// A move loses against the removal of its element or array.
     fn move_element(&mut self, marker: Serial) {
         let Some(list) = self.destination(self.old.container(marker)) else {
-            return self.renew_copy_around(self.old.container(marker));
+            return self.renew_rival_around(self.old.container(marker));
         };
         let (insertions, markers) = self.found.moved_element(marker);
         if insertions.is_empty() {
@@ -329,7 +329,7 @@ impl<'a> Translation<'a> {
         }
 
         // Its author has yet to replay it.
-        if !begun_by.is_covered_by(self.found.present) {
+        if !begun_by.is_recorded_in(self.found.present) {
             return true;
         }
 
@@ -349,14 +349,14 @@ impl<'a> Translation<'a> {
 
         let old = self.old;
         let removed = self.outermost_removed(write);
-        if self.found.is_copied(removed) || !self.copied.insert(removed) {
+        if self.found.is_shown_as_rival(removed) || !self.as_rivals.insert(removed) {
             return;
         }
 
         sometimes!("late write stranded");
-        self.remove_previous_copy(removed);
+        self.remove_previous_rival(removed);
         let slot = old.slot_of(removed);
-        let (mut target, slots) = self.place_of_loser(slot);
+        let (mut target, slots) = self.place_of_rival(slot);
         let mut listed: Vec<Serial> = self.present.stranded_values(&slots).collect();
         listed.retain(|value| !self.draft.overwrites(*value));
         for value in self.found.old.state().view_reader().as_conflict(&[removed]) {
@@ -366,7 +366,7 @@ impl<'a> Translation<'a> {
             }
 
             // With its identity, the conflict stays at the element if another late edit brings that back.
-            let id = self.draft.put_losing_value(target.clone(), &value);
+            let id = self.draft.put_rival_value(target.clone(), &value);
             if matches!(target.key, OpKey::After(_)) && !self.change.keeps_receipt {
                 self.draft.identify(id, old.identity(slot));
                 self.positions.insert(slot, (target.container, id));
@@ -383,38 +383,38 @@ impl<'a> Translation<'a> {
     }
 
     /// A removal or a move causes no conflict, but it changes the copy that an earlier edit of the branch has left.
-    fn renew_copy_around(&mut self, value: Serial) {
+    fn renew_rival_around(&mut self, value: Serial) {
         if self.previous.is_none() {
             return;
         }
 
         let removed = self.outermost_removed(value);
-        if self.remove_previous_copy(removed) && self.old.is_live(removed) {
+        if self.remove_previous_rival(removed) && self.old.is_live(removed) {
             self.strand(value);
         }
     }
 
     /// Returns whether the branch had a copy of this removed value. Its client has seen all that the copy holds.
-    fn remove_previous_copy(&mut self, removed: Serial) -> bool {
+    fn remove_previous_rival(&mut self, removed: Serial) -> bool {
         let Some(previous) = self.previous else { return false };
         let Some(earlier) = previous.trees.merged().find(self.old.id(removed)) else { return false };
         let outdated = previous.view_reader().as_conflict(&[earlier]);
 
-        let (_, slots) = self.place_of_loser(self.old.slot_of(removed));
-        let mut copies: Vec<Serial> = self.present.stranded_values(&slots).collect();
-        copies.retain(|copy| {
-            let shown = Shown::new(self.present, &[*copy]);
-            self.found.is_by_seen_attempt(*copy) && outdated.iter().any(|value| shown.equals(value, Equality::Value))
+        let (_, slots) = self.place_of_rival(self.old.slot_of(removed));
+        let mut rivals: Vec<Serial> = self.present.stranded_values(&slots).collect();
+        rivals.retain(|rival| {
+            let shown = Shown::new(self.present, &[*rival]);
+            self.found.is_by_seen_attempt(*rival) && outdated.iter().any(|value| shown.equals(value, Equality::Value))
         });
 
-        for copy in &copies {
-            self.draft.overwrite(*copy);
+        for rival in &rivals {
+            self.draft.overwrite(*rival);
         }
-        !copies.is_empty()
+        !rivals.is_empty()
     }
 
     /// Where a loser of an old field or element goes, and the present slots that can hold such losers.
-    fn place_of_loser(&mut self, slot: Serial) -> (Target, Serials) {
+    fn place_of_rival(&mut self, slot: Serial) -> (Target, Serials) {
         let parent = self.old.container(slot);
         let mut containers = self.found.containers(parent);
         if containers.is_empty() {

@@ -39,7 +39,7 @@ impl<'s, 'a> UnseenWrites<'s, 'a> {
             return false;
         }
 
-        let is_shown = (tree.is_live(value) || tree.is_loser(value)) && !tree.has(value, Flag::Covered);
+        let is_shown = (tree.is_live(value) || tree.is_written_as_rival(value)) && !tree.has(value, Flag::Covered);
         (is_shown && !self.has_seen(value))
             || self.has_unseen_increments(value)
             || tree.children(value).any(|child| self.finds_at(child))

@@ -74,7 +74,7 @@ pub(crate) struct Attempt {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Precedence {
     /// The time of the PUT that may have copied the value, if any. A later PUT is more likely to have done so.
-    copied_at: Option<Wall>,
+    put_at: Option<Wall>,
     /// Of two attempts of one request, the one with fewer insertions ran on the server that held more of the array.
     insertions: usize,
     tie_break: Reverse<Id>,
@@ -191,9 +191,9 @@ impl ConcurrentAttempts {
         let DatedAttempt { attempt, earliest } = self.attempt_of(value)?;
 
         // All releases must rank alike, and earlier ones never take a replay for a diff.
-        let ranks_as_copy = attempt.is_diff && attempt.original.is_none();
+        let may_be_duplicate = attempt.is_diff && attempt.original.is_none();
         Some(Precedence {
-            copied_at: ranks_as_copy.then_some(*earliest),
+            put_at: may_be_duplicate.then_some(*earliest),
             insertions: attempt.insertions,
             tie_break: Reverse(attempt.first),
         })

@@ -15,7 +15,7 @@ use super::held::HeldChange;
 use super::single;
 use super::source::Source;
 use crate::documents::automerge::format::chunk;
-use crate::documents::automerge::trees::Steps;
+use crate::documents::automerge::trees::TreeSteps;
 use crate::documents::{Authored, Quarantine};
 use crate::identity::ChangeHash;
 
@@ -90,7 +90,7 @@ impl Built {
 
     pub(crate) fn apply_local(&mut self, change: Authored) {
         let (source, state) = self.parts();
-        let steps = Steps::decode(&change.chunk, &mut state.trees.pool).expect("a local change is well-formed");
+        let steps = TreeSteps::decode(&change.chunk, &mut state.trees.pool).expect("a local change is well-formed");
         assert_eq!(source.apply(state, change, steps), Ok(()), "a local change is valid");
     }
 
@@ -213,14 +213,14 @@ impl Built {
     }
 
     /// Decodes a change, unless the state holds it. Bytes that are no change are refused under a zero hash.
-    fn decode_if_new(&mut self, chunk: &Bytes) -> Result<Option<(Authored, Steps)>, RefusedCandidate> {
+    fn decode_if_new(&mut self, chunk: &Bytes) -> Result<Option<(Authored, TreeSteps)>, RefusedCandidate> {
         let malformed = |hash: Option<ChangeHash>| (hash.unwrap_or(ChangeHash([0; 32])), Quarantine::Apply);
         let change = with_header(chunk).ok_or(malformed(None))?;
         let state = self.state();
         if state.history.contains(&change.header.hash) {
             return Ok(None);
         }
-        Ok(Some((change, Steps::decode(chunk, &mut state.trees.pool).map_err(malformed)?)))
+        Ok(Some((change, TreeSteps::decode(chunk, &mut state.trees.pool).map_err(malformed)?)))
     }
 
     /// Builds an unpruned state of only the first `held` changes.

@@ -20,8 +20,8 @@ use super::revivals::Revivals;
 use crate::documents::automerge::format::{Author, Id, Increment, Note, Original, Receipts, author, links, note};
 use crate::documents::automerge::read::{Object, Shown, ViewReader};
 use crate::documents::automerge::trees::{
-    AuthorPrefix, Flag, History, Life, MergeOutcome, ReplacedLife, Roots, Seen, Stamp, Step, Steps, Trees, all_lives,
-    lives_left, narrow,
+    AuthorPrefix, Flag, History, Life, LifeRoots, MergeOutcome, ReplacedLife, SeenOps, Stamp, TreePair, TreeStep,
+    TreeSteps, all_lives, lives_left, narrow,
 };
 use crate::documents::json::{Size, pointer_tokens};
 use crate::documents::lineage::Replayed;
@@ -31,8 +31,8 @@ use crate::documents::{ACTOR_BYTES, ChangeHeader, ChangeKind, OPERATION_COUNTER_
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DocumentState {
     pub(crate) history: History,
-    pub(crate) trees: Trees,
-    pub(crate) roots: Roots,
+    pub(crate) trees: TreePair,
+    pub(crate) roots: LifeRoots,
     /// Whether the plain tree may also have drifted where no slot is marked as touched.
     pub(crate) may_drift_anywhere: bool,
     /// How many edits in a row have left the plain tree alone, because its update did not fit into their changes.
@@ -82,7 +82,7 @@ struct AppliedChange<'a> {
     /// The id of its first operation.
     first: Id,
     /// The change's valid operations. The operations that encode its note are omitted.
-    steps: &'a [Step],
+    steps: &'a [TreeStep],
     note: Option<&'a Note>,
     /// Its last increment, if it was applied by its note.
     increment: Option<Increment>,
@@ -94,8 +94,8 @@ impl DocumentState {
     pub(crate) fn new(history: History) -> Self {
         Self {
             history,
-            trees: Trees::default(),
-            roots: Roots::default(),
+            trees: TreePair::default(),
+            roots: LifeRoots::default(),
             may_drift_anywhere: false,
             edits_without_plain: 0,
             receipts: Receipts::default(),
@@ -108,9 +108,9 @@ impl DocumentState {
     }
 
     /// Takes trees that were restored from their pruned parts.
-    pub(super) fn set_trees(&mut self, trees: Trees) {
+    pub(super) fn set_trees(&mut self, trees: TreePair) {
         self.trees = trees;
-        self.roots = Roots::default();
+        self.roots = LifeRoots::default();
         self.follow_lives();
         self.forget_drift();
         self.may_drift_anywhere = true;
@@ -158,7 +158,7 @@ impl DocumentState {
     }
 
     /// Adds a change to the history and to both trees. Its parents must have been applied.
-    pub(crate) fn apply(&mut self, header: &ChangeHeader, mut change: Steps) -> Result<Rules, Invalid> {
+    pub(crate) fn apply(&mut self, header: &ChangeHeader, mut change: TreeSteps) -> Result<Rules, Invalid> {
         let mut note = change.take_note(&mut self.trees.pool).map_err(|_| Invalid::Header)?;
         let (stamp, rules) = stamp(&self.history, header, note.as_ref()).ok_or(Invalid::Header)?;
         self.history.push(header.hash, &header.deps, Arc::clone(&stamp));
@@ -200,7 +200,13 @@ impl DocumentState {
     }
 
     /// Applies the operations, which begin with the id `first`, to both trees. Drops the invalid ones from `change`.
-    fn apply_operations(&mut self, change: &mut Steps, first: Id, note: Option<&Note>, stamp: &Stamp) -> MergeOutcome {
+    fn apply_operations(
+        &mut self,
+        change: &mut TreeSteps,
+        first: Id,
+        note: Option<&Note>,
+        stamp: &Stamp,
+    ) -> MergeOutcome {
         let Self { history, trees, roots, may_lack_notes, .. } = self;
         trees.pool.add_ids(first, change.serials.len);
 
@@ -215,7 +221,7 @@ impl DocumentState {
 
         // The plain tree goes first, and drops the invalid operations.
         let has_seen = |id: Id| history.sees(&stamp.clock, id);
-        let seen = if stamp.clock.has_no_exceptions() { Seen::All } else { Seen::Only(&has_seen) };
+        let seen = if stamp.clock.has_no_exceptions() { SeenOps::All } else { SeenOps::Only(&has_seen) };
         let are_steps_valid = trees.apply_plain(change, seen);
 
         // The merged tree follows the note, if there is a usable one.
@@ -260,7 +266,7 @@ impl DocumentState {
             return;
         }
 
-        let mut roots = Roots::default();
+        let mut roots = LifeRoots::default();
         for life in lives.iter().rev() {
             let root = self.trees.prepare(life.root);
             let recreations: Vec<_> =
@@ -271,7 +277,7 @@ impl DocumentState {
                 roots.replaced.push(ReplacedLife { root, recreations });
             }
         }
-        self.roots = Roots { lives, ..roots };
+        self.roots = LifeRoots { lives, ..roots };
         self.may_drift_anywhere = true;
     }
 
@@ -319,7 +325,7 @@ impl DocumentState {
             }
         }
 
-        if self.attempts.is_correction(first) && note.is_some_and(Note::has_losers) {
+        if self.attempts.is_correction(first) && note.is_some_and(Note::writes_rivals) {
             self.replays.handle_correction(first, stamp.progress.last_op);
         }
         if !stamp.clock.has_no_exceptions() {
@@ -343,9 +349,9 @@ impl DocumentState {
             return receipts.remember_renewal(receipt);
         }
 
-        // If several attempts increment, the one with the lowest id is the original.
-        for (duplicate, original_counter) in receipts.record(receipt, increment, &seen) {
-            trees.merged.mark_duplicate_increment(&trees.pool, duplicate, original_counter);
+        // If several attempts increment, the one with the lowest id counts.
+        for (duplicate, counted_in) in receipts.record(receipt, increment, &seen) {
+            trees.merged.mark_duplicate_increment(&trees.pool, duplicate, counted_in);
         }
     }
 

@@ -23,7 +23,7 @@ pub(crate) struct ConcurrentReplays {
     /// The replays that have a concurrent one.
     duplicated: BTreeSet<Id>,
     /// By late actor, and then by replaying author.
-    coverage: BTreeMap<Author, BTreeMap<Author, ReplayCoverage>>,
+    first_replays: BTreeMap<Author, BTreeMap<Author, FirstReplays>>,
     /// The replays that create the document, by the root of their life.
     pub(crate) creations: BTreeMap<Id, Id>,
     /// The replays of creations that have written into a concurrent life instead.
@@ -48,7 +48,7 @@ pub(crate) struct ReplayedChange {
 
 /// For each sequence number of a late actor, the first replay whose record has reached it.
 #[derive(Clone, Debug, Default)]
-struct ReplayCoverage {
+struct FirstReplays {
     fields: BTreeMap<u64, Id>,
     increments: BTreeMap<u64, Id>,
 }
@@ -66,11 +66,11 @@ impl ConcurrentReplays {
         // The record of a write with a base leaves out its own original.
         let (actor, seq) = replay.original;
         let original = [(actor, Replayed { fields: seq, increments: seq, conflicts: 0 })];
-        let covered = if record.changes.is_empty() { &original[..] } else { &record.changes };
-        for (actor, progress) in covered {
-            let coverage = self.coverage.entry(*actor).or_default().entry(first.author).or_default();
-            coverage.fields.entry(progress.fields).or_insert(first);
-            coverage.increments.entry(progress.increments).or_insert(first);
+        let recorded = if record.changes.is_empty() { &original[..] } else { &record.changes };
+        for (actor, progress) in recorded {
+            let first_replays = self.first_replays.entry(*actor).or_default().entry(first.author).or_default();
+            first_replays.fields.entry(progress.fields).or_insert(first);
+            first_replays.increments.entry(progress.increments).or_insert(first);
         }
 
         if let Some(earlier) = self.latest.insert(replay.request, first)
@@ -97,7 +97,7 @@ impl ConcurrentReplays {
 
     /// Call for each change that has not seen all others, because only such a change can make a duplicate stale.
     pub(super) fn handle_concurrent_change(&mut self) {
-        let has_two_replayers = || self.coverage.values().any(|authors| authors.len() > 1);
+        let has_two_replayers = || self.first_replays.values().any(|authors| authors.len() > 1);
         let may_have_skipped = !self.joining_creations.is_empty() && has_two_replayers();
         let may_be_stale =
             may_have_skipped || !self.duplicated.is_empty() || self.creations.len() > 1 || self.corrections.len() > 1;
@@ -129,9 +129,10 @@ impl ConcurrentReplays {
     pub(crate) fn is_known_by_other_replay(&self, id: Id, has_seen: impl Fn(Id) -> bool) -> bool {
         let Some(replay) = self.replay_with(id) else { return false };
         let (actor, seq) = replay.original;
-        let mut others = self.coverage.get(&actor).into_iter().flatten().filter(|(author, _)| **author != id.author);
-        others.any(|(_, coverage)| {
-            let by_seq = if replay.incremented.is_some() { &coverage.increments } else { &coverage.fields };
+        let mut others =
+            self.first_replays.get(&actor).into_iter().flatten().filter(|(author, _)| **author != id.author);
+        others.any(|(_, first_replays)| {
+            let by_seq = if replay.incremented.is_some() { &first_replays.increments } else { &first_replays.fields };
             by_seq.range(seq..).next().is_some_and(|(_, first)| has_seen(*first))
         })
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::documents::DOCUMENT_BYTES_MAX;
 use crate::documents::automerge::format::{DELETE_MESSAGE, Encoded, Id, Note, SEQ, START_OP, note};
 use crate::documents::automerge::read::Shown;
-use crate::documents::automerge::trees::{Flag, Steps, Trees};
+use crate::documents::automerge::trees::{Flag, TreePair, TreeSteps};
 
 /// Whether the change is neither a replay, nor overwrites values without a valid note.
 pub(crate) fn is_ordinary(chunk: &[u8]) -> bool {
@@ -38,8 +38,8 @@ pub(crate) fn first_json(chunk: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
 
-    let mut trees = Trees::default();
-    let mut change = Steps::from_rows(&encoded, &mut trees.pool)?;
+    let mut trees = TreePair::default();
+    let mut change = TreeSteps::from_rows(&encoded, &mut trees.pool)?;
     let note = change.take_note(&mut trees.pool).ok()?.unwrap_or_default();
     if note.replays.is_some() {
         return None;

@@ -21,7 +21,7 @@ use super::held::HeldChange;
 use crate::documents::automerge::format::{
     Atom, Author, Encoded, Envelope, Id, Op, OpAction, Operations, Receipts, Target, author, chunk, pack, unpack,
 };
-use crate::documents::automerge::trees::{History, Stamps, Trees};
+use crate::documents::automerge::trees::{History, Stamps, TreePair};
 use crate::documents::lineage::Replayed;
 use crate::documents::{Actor, CHANGE_OPS_MAX, ChangeHeader, Cut};
 use crate::identity::ChangeHash;
@@ -75,7 +75,7 @@ pub(crate) fn prune(state: &mut DocumentState, later: &[&ChangeHeader]) -> Optio
     let (plain, merged) = pruning::prune(&state.trees, &roots, &settled(&state.history, later)?);
 
     // Free the old trees first, to lower the peak of memory.
-    state.trees = Trees::default();
+    state.trees = TreePair::default();
     state.set_trees(pruned::restore(plain, merged, &roots)?);
     Some(())
 }

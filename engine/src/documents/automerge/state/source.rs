@@ -14,7 +14,7 @@ use super::document_state::{DocumentState, Invalid, Rules};
 use super::held::HeldChange;
 use super::image::StateImage;
 use super::snapshot;
-use crate::documents::automerge::trees::{History, Step, Steps};
+use crate::documents::automerge::trees::{History, TreeStep, TreeSteps};
 use crate::documents::{Authored, ChangeHeader, Quarantine};
 use crate::identity::ChangeHash;
 
@@ -111,9 +111,9 @@ impl Source {
         &mut self,
         state: &mut DocumentState,
         Authored { chunk, header }: Authored,
-        steps: Steps,
+        steps: TreeSteps,
     ) -> Result<(), Invalid> {
-        let only_increments = steps.steps.iter().all(Step::is_increment);
+        let only_increments = steps.steps.iter().all(TreeStep::is_increment);
         let outcome = state.apply(&header, steps);
         if let Ok(rules) | Err(Invalid::Operations(rules)) = outcome {
             self.push(HeldChange { chunk, header, rules, only_increments });
@@ -149,7 +149,7 @@ impl Source {
                 let waiting = changes.as_slice().iter().chain([&change]).map(|change| &change.header);
                 self.prune(state, &waiting.chain(later.iter().map(|change| &change.header)).collect::<Vec<_>>())?;
             }
-            let steps = Steps::decode(&change.chunk, &mut state.trees.pool).ok()?;
+            let steps = TreeSteps::decode(&change.chunk, &mut state.trees.pool).ok()?;
             self.apply(state, change, steps).ok()?;
         }
 
@@ -189,7 +189,7 @@ impl Source {
     ) -> Result<(Self, DocumentState), Quarantine> {
         let (mut source, mut state) = self.restarted()?;
         for change in changes {
-            let steps = Steps::decode(&change.chunk, &mut state.trees.pool).map_err(|_| Quarantine::Apply)?;
+            let steps = TreeSteps::decode(&change.chunk, &mut state.trees.pool).map_err(|_| Quarantine::Apply)?;
             // A change with invalid operations is still here only because the document has tolerated them.
             if source.apply(&mut state, change.authored(), steps) == Err(Invalid::Header) {
                 return Err(Quarantine::Apply);

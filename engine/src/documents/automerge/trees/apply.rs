@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 
 use super::copies::Copies;
 use super::legacy_change::LegacyChange;
-use super::pool::{Pool, Serial, Span};
-use super::steps::{Step, StepAction, Steps};
-use super::tree::{Address, Datum, Flag, FlagSet, Overwrite, Seen, SlotKey, Tag, Tree, TreeRef, Writer};
+use super::pool::{IndexRange, Pool, Serial};
+use super::steps::{StepAction, TreeStep, TreeSteps};
+use super::tree::{Datum, Flag, FlagSet, Overwrite, SeenOps, SlotKey, Tag, Tree, TreeAddress, TreeRef, Writer};
 use crate::documents::automerge::format::{Digest, Id, Increment, Literal, Note, OpKey, OpRole, Target};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Trees {
+pub(crate) struct TreePair {
     pub(crate) pool: Pool,
     pub(crate) merged: Tree,
     pub(crate) plain: Tree,
     pub(crate) copies: Copies,
 }
 
-/// What [`Trees::apply_merged`] has found.
+/// What [`TreePair::apply_merged`] has found.
 pub(crate) struct MergeOutcome {
     /// False if the trees hold only a part of the change, as when its note does not fit it.
     pub(crate) is_valid: bool,
@@ -32,7 +32,7 @@ pub(crate) struct MergeOutcome {
 /// The roles of one operation, each with that operation's index.
 type Roles<'a> = &'a [(u32, OpRole)];
 
-impl Trees {
+impl TreePair {
     pub(crate) const fn merged(&self) -> TreeRef<'_> {
         self.merged.with(&self.pool)
     }
@@ -56,12 +56,17 @@ impl Trees {
 
     /// Applies a document's first change to the merged tree alone, if it only adds values. That tree then checks all
     /// that the plain one would, and [`Tree::to_plain`] gives the plain one. `None` leaves the trees empty.
-    pub(crate) fn apply_creation(&mut self, change: &Steps, note: Option<&Note>, root: Serial) -> Option<MergeOutcome> {
+    pub(crate) fn apply_creation(
+        &mut self,
+        change: &TreeSteps,
+        note: Option<&Note>,
+        root: Serial,
+    ) -> Option<MergeOutcome> {
         if !change.preds.is_empty() || note.is_some_and(|note| !note.roles.is_empty() || !note.overwrites.is_empty()) {
             return None;
         }
 
-        let outcome = self.apply_merged(change, note, root, Seen::All);
+        let outcome = self.apply_merged(change, note, root, SeenOps::All);
         if self.merged.size_max(&[root]).nodes == change.steps.len() {
             return Some(outcome);
         }
@@ -71,11 +76,11 @@ impl Trees {
     }
 
     /// Applies operations to the plain tree, and drops the invalid ones from `change`. Returns whether all were valid.
-    pub(crate) fn apply_plain(&mut self, change: &mut Steps, seen: Seen<'_>) -> bool {
+    pub(crate) fn apply_plain(&mut self, change: &mut TreeSteps, seen: SeenOps<'_>) -> bool {
         self.plain.grow(&self.pool);
         self.plain.add_root(Serial::ROOT);
 
-        let Steps { steps, preds, serials } = change;
+        let TreeSteps { steps, preds, serials } = change;
         let submitted = steps.len();
         steps.retain(|step| self.apply_plain_step(step, &preds[step.preds.range()], *serials, seen).is_some());
         steps.len() == submitted
@@ -85,10 +90,10 @@ impl Trees {
     /// earlier release. Top-level fields go into `root`.
     pub(crate) fn apply_merged(
         &mut self,
-        change: &Steps,
+        change: &TreeSteps,
         note: Option<&Note>,
         root: Serial,
-        seen: Seen<'_>,
+        seen: SeenOps<'_>,
     ) -> MergeOutcome {
         let Self { pool, merged, plain, copies } = self;
         let Some(note) = note else {
@@ -102,7 +107,7 @@ impl Trees {
     }
 
     /// Whether the merged tree holds what the note of a change names, as its author saw it.
-    pub(crate) fn can_follow(&self, change: &Steps, note: &Note, seen: Seen<'_>) -> bool {
+    pub(crate) fn can_follow(&self, change: &TreeSteps, note: &Note, seen: SeenOps<'_>) -> bool {
         let tree = self.merged();
         let exists = |serial: Serial| {
             change.serials.contains(serial) || tree.is_value(serial) || tree.position_of(serial).is_some()
@@ -125,7 +130,13 @@ impl Trees {
 
     /// Applies an operation as Automerge does. `own` are the serials of its change. `None` leaves the tree unchanged.
     #[inline(always)]
-    fn apply_plain_step(&mut self, step: &Step, preds: &[Serial], own: Span, seen: Seen<'_>) -> Option<()> {
+    fn apply_plain_step(
+        &mut self,
+        step: &TreeStep,
+        preds: &[Serial],
+        own: IndexRange,
+        seen: SeenOps<'_>,
+    ) -> Option<()> {
         let Self { pool, plain, .. } = self;
         let is_seen = |serial: Serial| own.contains(serial) || serial == Serial::ROOT || seen.has(serial, pool);
         let is_position_seen = match step.at.key {
@@ -143,7 +154,7 @@ impl Trees {
                 step.serial,
                 step.at,
                 datum,
-                FlagSet::NONE.with(Flag::Original, own.contains(step.at.container)),
+                FlagSet::NONE.with(Flag::WithContainer, own.contains(step.at.container)),
             )?;
         } else if preds.is_empty() {
             return None;
@@ -169,15 +180,15 @@ struct Merging<'a> {
     pool: &'a mut Pool,
     copies: &'a mut Copies,
     /// The serials of the change.
-    own: Span,
+    own: IndexRange,
     /// The map that the change's top-level fields go into.
     root: Serial,
-    seen: Seen<'a>,
+    seen: SeenOps<'a>,
     increment: Option<Increment>,
 }
 
 impl Merging<'_> {
-    fn apply(&mut self, change: &Steps, note: &Note) -> Option<()> {
+    fn apply(&mut self, change: &TreeSteps, note: &Note) -> Option<()> {
         self.remove_overwritten(change, note)?;
 
         let mut unused_roles = note.roles.as_slice();
@@ -207,7 +218,7 @@ impl Merging<'_> {
 
     /// Overwrites the old values. That also covers what the author had seen inside them, so that only concurrent
     /// writes in there become conflicts.
-    fn remove_overwritten(&mut self, change: &Steps, note: &Note) -> Option<()> {
+    fn remove_overwritten(&mut self, change: &TreeSteps, note: &Note) -> Option<()> {
         let mut overwritten: Vec<Serial> = note.overwrites.iter().map(|id| self.pool.serial_or_invalid(*id)).collect();
         if !note.ignores_preds && !change.preds.is_empty() {
             let preds = change.steps.iter().filter(|step| !step.is_increment()).flat_map(|step| change.preds_of(step));
@@ -221,7 +232,7 @@ impl Merging<'_> {
     }
 
     #[inline(always)]
-    fn apply_step(&mut self, step: &Step, preds: &[Serial], roles: Roles<'_>) -> Option<()> {
+    fn apply_step(&mut self, step: &TreeStep, preds: &[Serial], roles: Roles<'_>) -> Option<()> {
         if !roles.iter().any(|(_, role)| role.replaces_meaning()) {
             match step.action {
                 StepAction::Set(_) => self.put(step, step.at)?,
@@ -232,11 +243,11 @@ impl Merging<'_> {
         roles.iter().try_for_each(|(_, role)| self.apply_role(step, role))
     }
 
-    fn apply_role(&mut self, step: &Step, role: &OpRole) -> Option<()> {
+    fn apply_role(&mut self, step: &TreeStep, role: &OpRole) -> Option<()> {
         let serial = step.serial;
         match role {
             OpRole::Put(target) => {
-                let at = Address::from_target(target, self.pool, Pool::serial_or_invalid);
+                let at = TreeAddress::from_target(target, self.pool, Pool::serial_or_invalid);
                 self.put(step, at)?;
             }
             OpRole::Copy(values) => self.copies.add_value(self.pool, serial, values),
@@ -253,19 +264,19 @@ impl Merging<'_> {
     }
 
     #[inline(always)]
-    fn put(&mut self, step: &Step, at: Address) -> Option<()> {
+    fn put(&mut self, step: &TreeStep, at: TreeAddress) -> Option<()> {
         let StepAction::Set(datum) = step.action else { return None };
         let container = if at.container == Serial::ROOT { self.root } else { at.container };
-        let is_original = self.own.contains(container);
+        let is_with_container = self.own.contains(container);
         let is_element = !matches!(at.key, SlotKey::Field(_));
 
         // Lists, and maps in lists, unite only if their shapes are equal. A shape needs those of its contents.
         let is_shaped = datum.is_container()
             && (is_element
                 || matches!(datum, Datum::List(_))
-                || (is_original && self.tree.has(container, Flag::Shaped)));
-        let flags = FlagSet::NONE.with(Flag::Original, is_original).with(Flag::Shaped, is_shaped);
-        self.tree.add(self.pool, step.serial, Address { container, ..at }, datum, flags)?;
+                || (is_with_container && self.tree.has(container, Flag::Shaped)));
+        let flags = FlagSet::NONE.with(Flag::WithContainer, is_with_container).with(Flag::Shaped, is_shaped);
+        self.tree.add(self.pool, step.serial, TreeAddress { container, ..at }, datum, flags)?;
 
         if let Datum::Counter(_) = datum
             && let Literal::Counter(by) = datum.literal(self.pool)
@@ -275,7 +286,7 @@ impl Merging<'_> {
         }
 
         // The segment numbers the elements that a list is created with, from 1. Their identities derive from it.
-        if is_original && let Some(position) = self.tree.position_of(step.serial) {
+        if is_with_container && let Some(position) = self.tree.position_of(step.serial) {
             self.tree.set_segment(position, if is_element { self.tree.slot_count(container) } else { 0 });
             self.tree.set(position, Flag::Initial);
         }

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::pool::{Pool, Serial, Span};
+use super::pool::{IndexRange, Pool, Serial};
 use crate::documents::automerge::format::Id;
 
 /// What the operations of the plain tree stand for in the merged tree, where that is not themselves.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Copies {
     /// Each copy's part of `origins`.
-    values: BTreeMap<Serial, Span>,
+    values: BTreeMap<Serial, IndexRange>,
     origins: Vec<Serial>,
     positions: BTreeMap<Serial, Serial>,
 }
@@ -41,7 +41,7 @@ impl Copies {
     pub(crate) fn add_value(&mut self, pool: &mut Pool, copy: Serial, origins: &[Id]) {
         let start = self.origins.len();
         self.origins.extend(origins.iter().map(|origin| pool.intern(*origin)));
-        self.values.insert(copy, Span::new(start, self.origins.len()));
+        self.values.insert(copy, IndexRange::new(start, self.origins.len()));
     }
 
     pub(crate) fn add_position(&mut self, pool: &mut Pool, copy: Serial, origin: Id) {

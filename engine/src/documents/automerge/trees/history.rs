@@ -196,7 +196,7 @@ impl History {
         let stamps: Vec<&Arc<Stamp>> = deps.iter().filter_map(|dep| self.stamp(dep)).collect();
         let mut parents = Vec::new();
         for &stamp in &stamps {
-            let is_implied = stamps.iter().any(|other| self.covers(other, stamp) && !self.covers(stamp, other));
+            let is_implied = stamps.iter().any(|other| self.includes(other, stamp) && !self.includes(stamp, other));
             if !is_implied {
                 parents.push(Arc::clone(stamp));
             }
@@ -282,11 +282,11 @@ impl History {
     /// The changes since the cut that none of these has seen.
     pub(crate) fn unseen_by<'a>(&'a self, these: &'a [Arc<Stamp>]) -> impl Iterator<Item = &'a Stamp> {
         let stamps = self.stamps.values().flatten().map(|stamp| &**stamp);
-        stamps.filter(move |stamp| !these.iter().any(|one| self.covers(one, stamp)))
+        stamps.filter(move |stamp| !these.iter().any(|one| self.includes(one, stamp)))
     }
 
     /// Whether `other` is the same change as `one`, or an ancestor of it.
-    fn covers(&self, one: &Stamp, other: &Stamp) -> bool {
+    fn includes(&self, one: &Stamp, other: &Stamp) -> bool {
         self.seen_prefix(&one.clock, &other.author).seq >= other.progress.seq
     }
 

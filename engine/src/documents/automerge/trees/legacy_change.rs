@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::copies::Copies;
 use super::pool::Serial;
-use super::steps::{Step, StepAction, Steps};
-use super::tree::{Address, Datum, Flag, FlagSet, Overwrite, Seen, SlotKey, Tree, TreeRef, Writer};
+use super::steps::{StepAction, TreeStep, TreeSteps};
+use super::tree::{Datum, Flag, FlagSet, Overwrite, SeenOps, SlotKey, Tree, TreeAddress, TreeRef, Writer};
 
 /// Applies one change without a note to the merged tree.
 pub(crate) struct LegacyChange<'a> {
@@ -17,10 +17,10 @@ pub(crate) struct LegacyChange<'a> {
     /// The plain tree, which already holds the change.
     pub(crate) plain: TreeRef<'a>,
     pub(crate) copies: &'a Copies,
-    pub(crate) change: &'a Steps,
+    pub(crate) change: &'a TreeSteps,
     /// The map that the change's top-level fields go into.
     pub(crate) root: Serial,
-    pub(crate) seen: Seen<'a>,
+    pub(crate) seen: SeenOps<'a>,
 }
 
 impl LegacyChange<'_> {
@@ -46,7 +46,7 @@ impl LegacyChange<'_> {
     }
 
     /// Returns the merged values to overwrite: in Automerge, an increment replaces all predecessors but counters.
-    fn apply_increment(&mut self, step: &Step, by: i64) -> Vec<Serial> {
+    fn apply_increment(&mut self, step: &TreeStep, by: i64) -> Vec<Serial> {
         let preds = self.change.preds_of(step).iter();
         let (counters, others): (Vec<Serial>, Vec<Serial>) = preds.partition(|pred| self.plain.is_counter(**pred));
         self.increment_origins(step.serial, &counters, by);
@@ -54,7 +54,7 @@ impl LegacyChange<'_> {
     }
 
     /// Returns the merged values to overwrite. `shown_by_list` caches [`Self::shown_in`].
-    fn apply_delete(&mut self, step: &Step, shown_by_list: &mut BTreeMap<Serial, BTreeSet<Serial>>) -> Vec<Serial> {
+    fn apply_delete(&mut self, step: &TreeStep, shown_by_list: &mut BTreeMap<Serial, BTreeSet<Serial>>) -> Vec<Serial> {
         let overwritten = self.overwritten(step);
         let SlotKey::Element(element) = step.at.key else { return overwritten };
         let deletes_copy = self.change.preds_of(step).iter().any(|pred| self.copies.get(*pred).is_some());
@@ -77,10 +77,11 @@ impl LegacyChange<'_> {
     }
 
     /// Adds the value to the merged tree. Returns `None`, and adds nothing, if that tree lacks its target.
-    fn set(&mut self, step: &Step, datum: Datum) -> Option<()> {
+    fn set(&mut self, step: &TreeStep, datum: Datum) -> Option<()> {
         let at = self.merged_address(step)?;
-        let flags =
-            FlagSet::NONE.with(Flag::Legacy, true).with(Flag::Original, self.change.serials.contains(at.container));
+        let flags = FlagSet::NONE
+            .with(Flag::Legacy, true)
+            .with(Flag::WithContainer, self.change.serials.contains(at.container));
         self.merged.add(self.plain.pool, step.serial, at, datum, flags)?;
 
         // Insertions with one identity read as one element. In Automerge, each is an element of its own.
@@ -91,11 +92,11 @@ impl LegacyChange<'_> {
     }
 
     /// Where a set writes in the merged tree.
-    fn merged_address(&self, step: &Step) -> Option<Address> {
+    fn merged_address(&self, step: &TreeStep) -> Option<TreeAddress> {
         let container =
             if step.at.container == Serial::ROOT { self.root } else { self.copies.origin(step.at.container) };
         match step.at.key {
-            SlotKey::Field(_) => Some(Address { container, ..step.at }),
+            SlotKey::Field(_) => Some(TreeAddress { container, ..step.at }),
             SlotKey::Element(_) => {
                 let replaced = self.copies.origin(*self.change.preds_of(step).first()?);
                 self.merged.is_value(replaced).then(|| self.merged.address(replaced))
@@ -105,7 +106,7 @@ impl LegacyChange<'_> {
                 let after =
                     after.and_then(|after| self.merged.position_of(self.copies.position(after).unwrap_or(after)));
                 let container = after.map_or(container, |after| self.merged.container(after));
-                Some(Address { container, key: SlotKey::After(after) })
+                Some(TreeAddress { container, key: SlotKey::After(after) })
             }
         }
     }
@@ -130,7 +131,7 @@ impl LegacyChange<'_> {
     }
 
     /// The merged values that a set or delete overwrites.
-    fn overwritten(&self, step: &Step) -> Vec<Serial> {
+    fn overwritten(&self, step: &TreeStep) -> Vec<Serial> {
         let mut values = self.origins(self.change.preds_of(step));
 
         // A copied map lacks concurrent writes to its origins, so no predecessor names them. But an earlier release

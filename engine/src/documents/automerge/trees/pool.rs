@@ -29,7 +29,7 @@ pub(crate) type Serials = SmallVec<Serial, 4>;
 
 /// A range of the pool's text, or of another array.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Span {
+pub(crate) struct IndexRange {
     pub(crate) start: u32,
     pub(crate) len: u32,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Pool {
     /// Where each run of consecutive ids begins, by ascending serial. [`Serial::ROOT`] is in none.
     runs: Vec<(Serial, Id)>,
     /// The serials of each run, by the author and counter of its first id.
-    by_id: BTreeMap<(Author, u32), Span>,
+    by_id: BTreeMap<(Author, u32), IndexRange>,
     /// The ids that are named somewhere, but whose operations the document does not hold.
     absent: BTreeMap<Id, Serial>,
     last: Serial,
@@ -58,7 +58,7 @@ impl Serial {
     }
 }
 
-impl Span {
+impl IndexRange {
     pub(crate) fn new(start: usize, end: usize) -> Self {
         let end = narrow(end);
         Self { start: narrow(start), len: end - narrow(start) }
@@ -95,7 +95,7 @@ impl Pool {
             serials.len += count;
         } else {
             self.runs.push((start, first));
-            self.by_id.insert((first.author, first.counter), Span { start: start.0, len: count });
+            self.by_id.insert((first.author, first.counter), IndexRange { start: start.0, len: count });
         }
         self.last.0 += count;
     }
@@ -147,32 +147,32 @@ impl Pool {
     }
 
     #[inline]
-    pub(super) fn add_text(&mut self, text: &str) -> Span {
+    pub(super) fn add_text(&mut self, text: &str) -> IndexRange {
         let start = self.text.len();
         self.text.push_str(text);
-        Span::new(start, self.text.len())
+        IndexRange::new(start, self.text.len())
     }
 
     /// Frees a text that nothing refers to, if it is the last one.
-    pub(super) fn remove_text(&mut self, text: Span) {
+    pub(super) fn remove_text(&mut self, text: IndexRange) {
         if text.range().end == self.text.len() {
             self.text.truncate(text.range().start);
         }
     }
 
     #[inline(always)]
-    pub(crate) fn text(&self, span: Span) -> &str {
+    pub(crate) fn text(&self, span: IndexRange) -> &str {
         if span.len == 0 { "" } else { &self.text[span.range()] }
     }
 
     #[inline(always)]
-    pub(crate) fn bytes(&self, span: Span) -> &[u8] {
+    pub(crate) fn bytes(&self, span: IndexRange) -> &[u8] {
         self.text.as_bytes().get(span.range()).unwrap_or_default()
     }
 
     /// Orders two names. Most differ in their first byte, which saves a call.
     #[inline(always)]
-    pub(super) fn compare(&self, name: Span, other: &[u8]) -> Ordering {
+    pub(super) fn compare(&self, name: IndexRange, other: &[u8]) -> Ordering {
         let name = self.bytes(name);
         name.first().cmp(&other.first()).then_with(|| name.cmp(other))
     }

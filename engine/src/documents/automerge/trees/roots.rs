@@ -10,7 +10,7 @@ use super::tree::TreeRef;
 
 /// The top-level maps that a read uses. Each life has its own.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Roots {
+pub(crate) struct LifeRoots {
     /// The lives that the document shows or has conflicts in.
     pub(crate) lives: Vec<Arc<Life>>,
     /// The maps that unite to the document, the greatest first.
@@ -26,7 +26,7 @@ pub(crate) struct ReplacedLife {
     pub(crate) recreations: Vec<Arc<Life>>,
 }
 
-impl Roots {
+impl LifeRoots {
     /// Whether a merged value belongs to a life that the document shows.
     pub(crate) fn show_life_of(&self, tree: TreeRef<'_>, value: Serial) -> bool {
         tree.ancestors(value).last().is_some_and(|root| self.shown.contains(&root))

@@ -1,4 +1,4 @@
-//! Decodes the operations of a change into [`Step`]s, which name values and texts by their place in the
+//! Decodes the operations of a change into [`TreeStep`]s, which name values and texts by their place in the
 //! [pool](super::pool), and so need no allocation.
 //!
 //! A reference to an operation that is unknown, or not earlier than its own, becomes [`Serial::INVALID`]. No tree holds
@@ -6,8 +6,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::pool::{Pool, Serial, Span, narrow};
-use super::tree::{Address, Datum, SlotKey};
+use super::pool::{IndexRange, Pool, Serial, narrow};
+use super::tree::{Datum, SlotKey, TreeAddress};
 use crate::documents::automerge::format::{
     Encoded, Id, Note, Op, Reference, RowAction, RowKey, UnreadableNote, chunk, note,
 };
@@ -15,20 +15,20 @@ use crate::identity::ChangeHash;
 
 /// The operations of one change. They have the next serials of the pool, which does not have their ids yet.
 #[derive(Debug, Default)]
-pub(crate) struct Steps {
-    pub(crate) steps: Vec<Step>,
+pub(crate) struct TreeSteps {
+    pub(crate) steps: Vec<TreeStep>,
     pub(crate) preds: Vec<Serial>,
     /// The serials of all operations, those that are removed from `steps` included.
-    pub(crate) serials: Span,
+    pub(crate) serials: IndexRange,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Step {
+pub(crate) struct TreeStep {
     pub(crate) serial: Serial,
-    pub(crate) at: Address,
+    pub(crate) at: TreeAddress,
     pub(crate) action: StepAction,
-    /// Its part of [`Steps::preds`]: the values that it replaces, removes or increments.
-    pub(crate) preds: Span,
+    /// Its part of [`TreeSteps::preds`]: the values that it replaces, removes or increments.
+    pub(crate) preds: IndexRange,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ pub(crate) enum StepAction {
     Increment(i64),
 }
 
-impl Steps {
+impl TreeSteps {
     /// Decodes untrusted bytes. On failure, returns the hash if there is one.
     pub(crate) fn decode(chunk: &[u8], pool: &mut Pool) -> Result<Self, Option<ChangeHash>> {
         if let Some(steps) = Encoded::read(chunk).and_then(|change| Self::from_rows(&change, pool)) {
@@ -51,7 +51,8 @@ impl Steps {
             return Err(Some(header.hash));
         };
 
-        let mut steps = Self { serials: Span { start: pool.next().0, len: narrow(ops.len()) }, ..Self::default() };
+        let mut steps =
+            Self { serials: IndexRange { start: pool.next().0, len: narrow(ops.len()) }, ..Self::default() };
         for (index, op) in (0..).zip(&ops) {
             steps.push(op, Serial(pool.next().0 + index), pool, |pool, id| resolve(pool, ops[0].id, index, id));
         }
@@ -60,7 +61,7 @@ impl Steps {
 
     /// Decodes a change in Automerge's usual layout. `None` for any other.
     pub(crate) fn from_rows(change: &Encoded<'_>, pool: &mut Pool) -> Option<Self> {
-        let serials = Span { start: pool.next().0, len: change.len() };
+        let serials = IndexRange { start: pool.next().0, len: change.len() };
         let mut decoded = Self { steps: Vec::with_capacity(serials.range().len()), preds: Vec::new(), serials };
         pool.reserve_text(change.text_bytes());
 
@@ -83,11 +84,11 @@ impl Steps {
             for pred in rows.predecessors() {
                 decoded.preds.push(serial(pool, *pred));
             }
-            decoded.steps.push(Step {
+            decoded.steps.push(TreeStep {
                 serial: Serial(serials.start + index),
-                at: Address { container, key },
+                at: TreeAddress { container, key },
                 action: StepAction::new(row.effect, pool),
-                preds: Span::new(first_pred, decoded.preds.len()),
+                preds: IndexRange::new(first_pred, decoded.preds.len()),
             });
         }
         rows.is_finished().then_some(decoded)
@@ -98,12 +99,12 @@ impl Steps {
         let first_pred = self.preds.len();
         self.preds.extend(op.preds.iter().map(|pred| resolve(pool, *pred)));
 
-        let at = Address::from_target(&op.target, pool, resolve);
+        let at = TreeAddress::from_target(&op.target, pool, resolve);
         let action = StepAction::new(op.action.borrowed(), pool);
-        self.steps.push(Step { serial, at, action, preds: Span::new(first_pred, self.preds.len()) });
+        self.steps.push(TreeStep { serial, at, action, preds: IndexRange::new(first_pred, self.preds.len()) });
     }
 
-    pub(super) fn preds_of(&self, step: &Step) -> &[Serial] {
+    pub(super) fn preds_of(&self, step: &TreeStep) -> &[Serial] {
         &self.preds[step.preds.range()]
     }
 
@@ -139,7 +140,7 @@ impl Steps {
     }
 }
 
-impl Step {
+impl TreeStep {
     /// See [`Target::scratch`](crate::documents::automerge::format::Target::scratch).
     pub(crate) fn is_in_scratch_field(&self) -> bool {
         self.at.container == Serial::ROOT && matches!(self.at.key, SlotKey::Field(name) if name.len == 0)

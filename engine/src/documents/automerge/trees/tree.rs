@@ -47,14 +47,14 @@ use serde::{Deserialize, Serialize};
 use self::digests::Digests;
 pub(crate) use self::digests::{ElementKey, Tag};
 pub(crate) use self::entry::{Datum, Flag, FlagSet, SharedEntries};
-use self::entry::{Label, Links, TreeEntry};
+use self::entry::{EntryExtras, Label, TreeEntry};
 pub(crate) use self::layout::Layout;
 use self::layout::Moves;
 use self::overwrites::Overwrites;
-pub(crate) use self::overwrites::{IncrementTally, Journal, Overwrite, Seen, Writer};
+pub(crate) use self::overwrites::{IncrementTally, Journal, Overwrite, SeenOps, Writer};
 pub(crate) use self::sequence::{LivePositions, SlotIter};
 use self::sequence::{Members, Point, Sequence};
-use super::pool::{Pool, Serial, Serials, Span, grow, narrow};
+use super::pool::{IndexRange, Pool, Serial, Serials, grow, narrow};
 use crate::documents::JSON_DEPTH_MAX;
 use crate::documents::automerge::format::{Digest, Id, Literal, OpKey, Target};
 use crate::documents::json::{SCALAR_BYTES, Size};
@@ -64,7 +64,7 @@ pub(crate) struct Tree {
     /// By serial. An image stores them as [`SharedEntries`].
     #[serde(skip)]
     entries: Vec<TreeEntry>,
-    links: Vec<Links>,
+    extras: Vec<EntryExtras>,
     sequences: Vec<Sequence>,
     overwrites: Overwrites,
     digests: Digests,
@@ -85,7 +85,7 @@ pub(crate) struct TreeRef<'a> {
 
 /// A [`Target`] in terms of the pool.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Address {
+pub(crate) struct TreeAddress {
     pub(crate) container: Serial,
     pub(crate) key: SlotKey,
 }
@@ -93,7 +93,7 @@ pub(crate) struct Address {
 /// An [`OpKey`] in terms of the pool.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SlotKey {
-    Field(Span),
+    Field(IndexRange),
     Element(Serial),
     After(Option<Serial>),
 }
@@ -102,7 +102,7 @@ pub(crate) enum SlotKey {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Memo<T>(Mutex<T>);
 
-impl Address {
+impl TreeAddress {
     /// Converts a target. `serial` returns [`Serial::INVALID`] for an id that it does not accept.
     pub(crate) fn from_target(target: &Target, pool: &mut Pool, serial: impl Fn(&Pool, Id) -> Serial) -> Self {
         let key = match &target.key {
@@ -126,7 +126,7 @@ impl Tree {
     pub(super) fn add_root(&mut self, root: Serial) {
         let entry = &mut self.entries[root.index()];
         if *entry == TreeEntry::default() {
-            entry.datum = Datum::Map(Span::default());
+            entry.datum = Datum::Map(IndexRange::default());
             self.sizes.insert(self.sizes.partition_point(|(other, _)| *other < root), (root, Size::default()));
         }
     }
@@ -141,13 +141,20 @@ impl Tree {
         }
 
         let sizes = vec![(Serial::ROOT, self.size_max(&[root]))];
-        Self { entries, links: self.links.clone(), sequences: self.sequences.clone(), sizes, ..Self::default() }
+        Self { entries, extras: self.extras.clone(), sequences: self.sequences.clone(), sizes, ..Self::default() }
     }
 
     /// Adds a value. [`SlotKey::After`] also creates its position. If the address does not exist or the value is too
     /// deep, it returns `None` and adds nothing.
     #[inline(always)]
-    pub(crate) fn add(&mut self, pool: &Pool, value: Serial, at: Address, datum: Datum, flags: FlagSet) -> Option<()> {
+    pub(crate) fn add(
+        &mut self,
+        pool: &Pool,
+        value: Serial,
+        at: TreeAddress,
+        datum: Datum,
+        flags: FlagSet,
+    ) -> Option<()> {
         let container = at.container;
         let parent = self.entries.get(container.index())?;
         let depth = parent.depth + 1;
@@ -173,7 +180,7 @@ impl Tree {
         } else {
             *self.size_around(value) += own_size(at.key, datum);
         }
-        if !flags.has(Flag::Original) {
+        if !flags.has(Flag::WithContainer) {
             self.touch(self.slot_of(value));
         }
         Some(())
@@ -195,7 +202,7 @@ impl Tree {
         let entry = &mut self.entries[position.index()];
         *entry = TreeEntry { container: list, label, depth, ..*entry };
 
-        self.links_mut(position).live = 0;
+        self.extras_mut(position).live = 0;
         self.toggle_live(pool, position);
         self.touch(position);
         Some(())
@@ -203,7 +210,7 @@ impl Tree {
 
     /// Finds or creates the field for a new value.
     #[inline(always)]
-    fn place_field(&mut self, pool: &Pool, map: Serial, name: Span, value: Serial) -> Option<Label> {
+    fn place_field(&mut self, pool: &Pool, map: Serial, name: IndexRange, value: Serial) -> Option<Label> {
         let Datum::Map(_) = self.entry(map).datum else { return None };
         if self.extend_range(map, value, |tree, last| {
             last.is_none_or(|last| pool.compare(tree.name_span(last), pool.bytes(name)).is_lt())
@@ -213,7 +220,7 @@ impl Tree {
         self.place_field_by_search(pool, map, name, value)
     }
 
-    fn place_field_by_search(&mut self, pool: &Pool, map: Serial, name: Span, value: Serial) -> Option<Label> {
+    fn place_field_by_search(&mut self, pool: &Pool, map: Serial, name: IndexRange, value: Serial) -> Option<Label> {
         let text = pool.text(name);
         if let Some(slot) = self.with(pool).field(map, text) {
             return Some(self.place_rewrite(pool, slot, value));
@@ -250,18 +257,18 @@ impl Tree {
         let after = after.map(|after| self.locate(sequence, after));
         let point = self.sequences[sequence].insertion_point(after, id, pool);
 
-        let Self { entries, links, sequences, .. } = self;
-        sequences[sequence].insert(point, position, pool, |slot, block| set_block(entries, links, slot, block));
+        let Self { entries, extras, sequences, .. } = self;
+        sequences[sequence].insert(point, position, pool, |slot, block| set_block(entries, extras, slot, block));
         Some(())
     }
 
     /// Makes a new value the latest of an existing slot.
     fn place_rewrite(&mut self, pool: &Pool, slot: Serial, value: Serial) -> Label {
-        let links = self.links_mut(slot);
-        let previous = std::mem::replace(&mut links.latest, value);
-        links.live += 1;
+        let extras = self.extras_mut(slot);
+        let previous = std::mem::replace(&mut extras.latest, value);
+        extras.live += 1;
 
-        if links.live == 1 {
+        if extras.live == 1 {
             self.toggle_live(pool, slot);
         } else {
             self.contest(self.container(slot));
@@ -279,11 +286,11 @@ impl Tree {
         slot: Serial,
         follows: impl Fn(&Self, Option<Serial>) -> bool,
     ) -> bool {
-        let Members::Range(Span { start, len }) = self.members(container) else { return false };
+        let Members::Range(IndexRange { start, len }) = self.members(container) else { return false };
         let last = len.checked_sub(1).map(|offset| Serial(start + offset));
         let fits = last.is_none_or(|last| last.0 + 1 == slot.0) && follows(self, last);
         if fits {
-            self.set_members(container, Span { start: slot.0 - len, len: len + 1 });
+            self.set_members(container, IndexRange { start: slot.0 - len, len: len + 1 });
         }
         fits
     }
@@ -299,19 +306,19 @@ impl Tree {
         let sequence = Sequence::from_range(slots, pool);
         if let Datum::List(_) = datum {
             for block in sequence.blocks() {
-                block.slots.iter().for_each(|slot| set_block(&mut self.entries, &mut self.links, *slot, block.number));
+                block.slots.iter().for_each(|slot| set_block(&mut self.entries, &mut self.extras, *slot, block.number));
             }
         }
 
         let index = self.sequences.len();
         self.sequences.push(sequence);
-        self.set_members(container, Span { start: narrow(index), len: 0 });
+        self.set_members(container, IndexRange { start: narrow(index), len: 0 });
         self.set(container, Flag::Opened);
         index
     }
 
     #[inline(always)]
-    fn set_members(&mut self, container: Serial, members: Span) {
+    fn set_members(&mut self, container: Serial, members: IndexRange) {
         if let Datum::Map(slots) | Datum::List(slots) = &mut self.entries[container.index()].datum {
             *slots = members;
         }
@@ -327,7 +334,7 @@ impl Tree {
     }
 
     fn locate(&self, sequence: usize, position: Serial) -> Point {
-        self.sequences[sequence].locate(self.links(position).block, position)
+        self.sequences[sequence].locate(self.extras(position).block, position)
     }
 
     /// Sets [`Flag::Contested`] on a container and those around it.
@@ -372,8 +379,8 @@ impl Tree {
         &mut self.sizes[index].1
     }
 
-    fn links_mut(&mut self, serial: Serial) -> &mut Links {
-        links_mut(&mut self.entries, &mut self.links, serial)
+    fn extras_mut(&mut self, serial: Serial) -> &mut EntryExtras {
+        extras_mut(&mut self.entries, &mut self.extras, serial)
     }
 }
 
@@ -438,11 +445,11 @@ impl Tree {
     }
 
     /// The field or element that holds a value.
-    pub(crate) fn address(&self, value: Serial) -> Address {
+    pub(crate) fn address(&self, value: Serial) -> TreeAddress {
         let slot = self.slot_of(value);
         let key =
             if let Label::Field(name) = self.entry(slot).label { SlotKey::Field(name) } else { SlotKey::Element(slot) };
-        Address { container: self.container(slot), key }
+        TreeAddress { container: self.container(slot), key }
     }
 
     /// The position that the author of this one saw before it.
@@ -479,7 +486,7 @@ impl Tree {
 
     /// The index of a position among the live ones of its list, if it is live.
     pub(crate) fn live_index(&self, position: Serial) -> Option<usize> {
-        let index = || self.live_positions(self.container(position)).index_of(self.links(position).block, position);
+        let index = || self.live_positions(self.container(position)).index_of(self.extras(position).block, position);
         self.has_live_value(position).then(index)
     }
 
@@ -494,36 +501,36 @@ impl Tree {
         let previous = |value: &Serial| {
             if let Label::Rewrite { previous, .. } = self.entry(*value).label { Some(previous) } else { None }
         };
-        std::iter::successors(Some(self.links(slot).latest), previous).filter(|value| self.is_value(*value))
+        std::iter::successors(Some(self.extras(slot).latest), previous).filter(|value| self.is_value(*value))
     }
 
     /// The live values of a slot. The search ends at the last one, so it rarely passes an overwritten value.
     #[inline]
     pub(crate) fn live_values(&self, slot: Serial) -> impl Iterator<Item = Serial> {
-        self.values(slot).filter(|value| self.is_live(*value)).take(self.links(slot).live as usize)
+        self.values(slot).filter(|value| self.is_live(*value)).take(self.extras(slot).live as usize)
     }
 
     #[inline(always)]
     pub(crate) fn has_live_value(&self, slot: Serial) -> bool {
-        self.links(slot).live > 0
+        self.extras(slot).live > 0
     }
 
     /// The live value of a slot that has exactly one.
     #[inline(always)]
     pub(crate) fn sole_value(&self, slot: Serial) -> Option<Serial> {
-        if self.entry(slot).links == 0 {
+        if self.entry(slot).extras == 0 {
             return Some(slot);
         }
         self.sole_rewritten_value(slot)
     }
 
     fn sole_rewritten_value(&self, slot: Serial) -> Option<Serial> {
-        if self.links(slot).live == 1 { self.live_values(slot).next() } else { None }
+        if self.extras(slot).live == 1 { self.live_values(slot).next() } else { None }
     }
 
     #[inline]
     pub(crate) fn is_live(&self, value: Serial) -> bool {
-        self.links(value).overwrite == 0
+        self.extras(value).overwrite == 0
     }
 
     /// All values directly inside a container.
@@ -548,7 +555,7 @@ impl Tree {
     pub(crate) fn weight(&self) -> usize {
         const SEQUENCE_BYTES: usize = 160;
         let arrays = self.entries.capacity() * size_of::<TreeEntry>()
-            + self.links.capacity() * (size_of::<Links>() + size_of::<Serial>())
+            + self.extras.capacity() * (size_of::<EntryExtras>() + size_of::<Serial>())
             + self.touched.capacity() * size_of::<Serial>();
         let side_tables = self.overwrites.weight() + self.digests.weight() + self.moves.weight();
         arrays + self.sequences.len() * SEQUENCE_BYTES + side_tables
@@ -571,14 +578,16 @@ impl Tree {
     }
 
     #[inline(always)]
-    fn links(&self, serial: Serial) -> Links {
-        self.entry(serial).links.checked_sub(1).map_or(untouched(serial), |index| self.links[index as usize])
+    fn extras(&self, serial: Serial) -> EntryExtras {
+        self.entry(serial).extras.checked_sub(1).map_or(untouched(serial), |index| self.extras[index as usize])
     }
 
     #[inline(always)]
     fn members(&self, container: Serial) -> Members<'_> {
         let entry = self.entry(container);
-        let (Datum::Map(slots) | Datum::List(slots)) = entry.datum else { return Members::Range(Span::default()) };
+        let (Datum::Map(slots) | Datum::List(slots)) = entry.datum else {
+            return Members::Range(IndexRange::default());
+        };
         if entry.flags.has(Flag::Opened) {
             Members::Opened(&self.sequences[slots.start as usize])
         } else {
@@ -587,8 +596,8 @@ impl Tree {
     }
 
     #[inline(always)]
-    fn name_span(&self, slot: Serial) -> Span {
-        if let Label::Field(name) = self.entry(slot).label { name } else { Span::default() }
+    fn name_span(&self, slot: Serial) -> IndexRange {
+        if let Label::Field(name) = self.entry(slot).label { name } else { IndexRange::default() }
     }
 }
 
@@ -685,7 +694,7 @@ impl<'a> TreeRef<'a> {
     }
 
     /// Whether the tree has this value at the address.
-    pub(super) fn is_at(self, value: Serial, at: Address) -> bool {
+    pub(super) fn is_at(self, value: Serial, at: TreeAddress) -> bool {
         if !self.is_value(value) || self.container(value) != at.container {
             return false;
         }
@@ -731,23 +740,23 @@ const fn own_size(key: SlotKey, datum: Datum) -> Size {
     Size { nodes: 1, bytes: name_bytes as usize + value_bytes }
 }
 
-/// The links of an entry that stores none.
-const fn untouched(serial: Serial) -> Links {
-    Links { latest: serial, live: 1, block: 0, overwrite: 0 }
+/// The extras of an entry that stores none.
+const fn untouched(serial: Serial) -> EntryExtras {
+    EntryExtras { latest: serial, live: 1, block: 0, overwrite: 0 }
 }
 
-fn links_mut<'a>(entries: &mut [TreeEntry], links: &'a mut Vec<Links>, serial: Serial) -> &'a mut Links {
+fn extras_mut<'a>(entries: &mut [TreeEntry], extras: &'a mut Vec<EntryExtras>, serial: Serial) -> &'a mut EntryExtras {
     let entry = &mut entries[serial.index()];
-    if entry.links == 0 {
-        links.push(untouched(serial));
-        entry.links = narrow(links.len());
+    if entry.extras == 0 {
+        extras.push(untouched(serial));
+        entry.extras = narrow(extras.len());
     }
-    &mut links[entry.links as usize - 1]
+    &mut extras[entry.extras as usize - 1]
 }
 
-/// No position ever moves into block 0, so those of a short list need no links.
-fn set_block(entries: &mut [TreeEntry], links: &mut Vec<Links>, position: Serial, block: u32) {
+/// No position ever moves into block 0, so those of a short list need no extras.
+fn set_block(entries: &mut [TreeEntry], extras: &mut Vec<EntryExtras>, position: Serial, block: u32) {
     if block > 0 {
-        links_mut(entries, links, position).block = block;
+        extras_mut(entries, extras, position).block = block;
     }
 }

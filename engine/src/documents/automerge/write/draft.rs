@@ -112,24 +112,24 @@ impl<'a> Draft<'a> {
     }
 
     /// Writes a value that reads only list as a conflict.
-    pub(crate) fn put_loser(&mut self, target: Target, atom: Atom) -> Id {
+    pub(crate) fn put_rival(&mut self, target: Target, atom: Atom) -> Id {
         let id = self.push_scratch(atom, OpRole::Put(target));
         self.drafted.written.role(id, OpRole::Loses);
         id
     }
 
-    /// Like [`Draft::put_loser`], with all contents.
-    pub(crate) fn put_losing_value(&mut self, target: Target, value: &Value) -> Id {
-        let id = self.put_loser(target, Literal::from_json(value).atom());
+    /// Like [`Draft::put_rival`], with all contents.
+    pub(crate) fn put_rival_value(&mut self, target: Target, value: &Value) -> Id {
+        let id = self.put_rival(target, Literal::from_json(value).atom());
         self.drafted.written.fill(id, value);
         id
     }
 
     /// Copies values that read as one, so that they remain a conflict after this change has removed them.
-    pub(crate) fn keep_as_loser(&mut self, group: &[Serial]) {
+    pub(crate) fn keep_as_rival(&mut self, group: &[Serial]) {
         let Some(first) = group.first() else { return };
         for value in self.state.view_reader().as_conflict(group) {
-            self.put_losing_value(self.target_of(*first), &value);
+            self.put_rival_value(self.target_of(*first), &value);
         }
     }
 
@@ -301,7 +301,7 @@ impl Drafted {
     }
 
     /// What the note will record of the late changes that this one replays.
-    pub(crate) const fn record_mut(&mut self) -> &mut ReplayRecord {
+    pub(crate) const fn replay_record_mut(&mut self) -> &mut ReplayRecord {
         &mut self.record
     }
 
@@ -334,7 +334,7 @@ impl Drafted {
     }
 
     /// Only for a planted bug.
-    pub(crate) fn forget_record(&mut self) {
+    pub(crate) fn forget_replay_record(&mut self) {
         self.receipt = None;
         self.record = ReplayRecord::default();
     }

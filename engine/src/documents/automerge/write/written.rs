@@ -120,13 +120,13 @@ impl Written {
         let (identity, role) = match origin {
             // For a PUT or merge patch, equal insertions after the same neighbour are one element.
             ElementOrigin::Differed => {
-                let mut candidates = (0..).map(|attempt| (Digest::following(neighbour, shape, attempt), attempt));
-                let (identity, attempt) = candidates.find(|(identity, _)| take(*identity)).unwrap_or_default();
-                (identity, OpRole::Follows(attempt))
+                let mut candidates = (0..).map(|number| (Digest::following(neighbour, shape, number), number));
+                let (identity, number) = candidates.find(|(identity, _)| take(*identity)).unwrap_or_default();
+                (identity, OpRole::Follows(number))
             }
             // Insertions for the same reason, such as the retries of one request, are one element.
             ElementOrigin::Given(reason) => {
-                let mut candidates = (0..).map(|attempt| Digest::given(reason.bytes(), attempt));
+                let mut candidates = (0..).map(|number| Digest::given(reason.bytes(), number));
                 let identity = candidates.find(|identity| take(*identity)).unwrap_or_default();
                 (identity, OpRole::Identity(identity))
             }

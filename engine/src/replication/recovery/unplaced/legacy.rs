@@ -220,7 +220,7 @@ impl LegacyReplay<'_> {
             let increment = Edit::Increment { pointer: pointer.clone(), by: *amount };
             let key = Some(IdempotencyKey::recorded(*key, *edit));
             are_written &= self.write(&increment, ReplayWrite { key, ..by }, pointer);
-            record.cover([(*actor, Replayed { increments: *seq, ..Replayed::default() })]);
+            record.add_progress([(*actor, Replayed { increments: *seq, ..Replayed::default() })]);
         }
 
         // After a refusal, the next slice would not know of it, so the rest is listed now.
@@ -255,7 +255,7 @@ impl LegacyReplay<'_> {
 
         let mut record = ReplayRecord { changes: legacy.recorded.changes.clone(), keys: Vec::new() };
         for (actor, progress) in legacy.record(!self.outcome.listed.is_empty()).changes {
-            record.cover([(actor, Replayed { increments: progress.fields, ..progress })]);
+            record.add_progress([(actor, Replayed { increments: progress.fields, ..progress })]);
         }
         self.write(&Edit::MergePatch(json!({})), ReplayWrite { record: Some(&record), renews: false, ..by }, WHOLE);
     }

@@ -116,7 +116,8 @@ pub(super) fn permit(
     // author may have deleted it since.
     let record = cx.open.get(&key).and_then(|open| open.record());
     let is_server = !cx.store.author().is_leaf();
-    let covers_others = is_server && (edits.authors != Authors::Peers || record.is_some_and(|record| !record.deleted));
+    let writes_for_others =
+        is_server && (edits.authors != Authors::Peers || record.is_some_and(|record| !record.deleted));
 
     // In a system record, the cluster's delete or value may be a revocation.
     let yields = is_system(document.collection());
@@ -126,7 +127,7 @@ pub(super) fn permit(
     let may_revive = !yields && !would_expire;
 
     let counts_for_others = is_server && are_members_current;
-    Permit { own, purged, covers_others, counts_for_others, may_revive, yields, faults: cx.store.faults() }
+    Permit { own, purged, writes_for_others, counts_for_others, may_revive, yields, faults: cx.store.faults() }
 }
 
 /// Stops causal tokens from waiting for this node's late changes, as far as the document does not record them.

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::documents::automerge::format::{Atom, Digest, Id, Literal, Op, OpKey, Target};
 use crate::documents::automerge::trees::{
-    Address, Datum, Flag, FlagSet, IncrementTally, Overwrite, Pool, Seen, Serial, SlotKey, Steps, Tag, Trees, Writer,
-    narrow,
+    Datum, Flag, FlagSet, IncrementTally, Overwrite, Pool, SeenOps, Serial, SlotKey, Tag, TreeAddress, TreePair,
+    TreeSteps, Writer, narrow,
 };
 
 /// The kept parts of a tree, by ascending id. Each refers only to lower ids, or to the position with its own id.
@@ -64,14 +64,14 @@ pub(super) struct MergedParts {
 }
 
 /// Builds both trees from untrusted parts. `roots` are the top-level maps of the merged one.
-pub(super) fn restore(plain: Vec<Op>, parts: MergedParts, roots: &BTreeSet<Id>) -> Option<Trees> {
+pub(super) fn restore(plain: Vec<Op>, parts: MergedParts, roots: &BTreeSet<Id>) -> Option<TreePair> {
     let MergedParts { tree: Pruned { nodes, positions }, shared_texts, copies } = parts;
     let merged_ids = nodes.iter().map(|(id, _)| *id).chain(positions.iter().map(|(id, _)| *id));
     let (mut trees, mut steps) = empty_trees(plain, merged_ids);
     for root in roots {
         trees.prepare(*root);
     }
-    if !trees.apply_plain(&mut steps, Seen::All) {
+    if !trees.apply_plain(&mut steps, SeenOps::All) {
         return None;
     }
 
@@ -98,16 +98,16 @@ pub(super) fn restore(plain: Vec<Op>, parts: MergedParts, roots: &BTreeSet<Id>) 
 }
 
 /// Builds both trees from the operations of an earlier release, without the invalid ones.
-pub(super) fn translate(plain: Vec<Op>) -> Trees {
+pub(super) fn translate(plain: Vec<Op>) -> TreePair {
     let (mut trees, mut steps) = empty_trees(plain, std::iter::empty());
     let root = trees.prepare(Id::ROOT);
-    trees.apply_plain(&mut steps, Seen::All);
-    trees.apply_merged(&steps, None, root, Seen::All);
+    trees.apply_plain(&mut steps, SeenOps::All);
+    trees.apply_merged(&steps, None, root, SeenOps::All);
     trees
 }
 
 /// Gives all ids their serials, and converts the plain operations.
-fn empty_trees(plain: Vec<Op>, other_ids: impl Iterator<Item = Id>) -> (Trees, Steps) {
+fn empty_trees(plain: Vec<Op>, other_ids: impl Iterator<Item = Id>) -> (TreePair, TreeSteps) {
     // In this order, the values that one change has put into a container have consecutive serials again.
     let mut ids: Vec<Id> = plain.iter().map(|op| op.id).chain(other_ids).collect();
     ids.sort_by_key(|id| (id.author, id.counter));
@@ -118,16 +118,16 @@ fn empty_trees(plain: Vec<Op>, other_ids: impl Iterator<Item = Id>) -> (Trees, S
         pool.add_ids(run[0], narrow(run.len()));
     }
 
-    let mut steps = Steps::default();
+    let mut steps = TreeSteps::default();
     for op in plain {
         steps.push(&op, pool.serial_or_invalid(op.id), &mut pool, Pool::serial_or_invalid);
     }
-    (Trees { pool, ..Trees::default() }, steps)
+    (TreePair { pool, ..TreePair::default() }, steps)
 }
 
 /// Adds a value to the merged tree, with the position that it has inserted.
-fn add_node(trees: &mut Trees, id: Id, node: Node, position: Option<Position>, has_shared_text: bool) -> Option<()> {
-    let Trees { pool, merged, plain, .. } = trees;
+fn add_node(trees: &mut TreePair, id: Id, node: Node, position: Option<Position>, has_shared_text: bool) -> Option<()> {
+    let TreePair { pool, merged, plain, .. } = trees;
     let value = pool.serial(id)?;
 
     // The plain tree has usually put the same name and text into the pool.
@@ -135,7 +135,7 @@ fn add_node(trees: &mut Trees, id: Id, node: Node, position: Option<Position>, h
     let key = match (&position, &node.target.key, plain_key) {
         (Some(position), _, _) => SlotKey::After(position.after.map(|after| pool.serial_or_invalid(after))),
         (None, OpKey::Field(name), Some(SlotKey::Field(known))) if pool.text(known) == &**name => SlotKey::Field(known),
-        (None, _, _) => Address::from_target(&node.target, pool, Pool::serial_or_invalid).key,
+        (None, _, _) => TreeAddress::from_target(&node.target, pool, Pool::serial_or_invalid).key,
     };
     let datum = match (has_shared_text, plain.datum(value)) {
         (true, text @ Datum::Text(_)) => text,
@@ -143,7 +143,7 @@ fn add_node(trees: &mut Trees, id: Id, node: Node, position: Option<Position>, h
         (false, _) => Datum::new(Literal::from_atom(&node.atom), pool),
     };
     let flags = FlagSet::NONE.with(Flag::Legacy, node.is_legacy).with(Flag::Covered, node.is_covered);
-    merged.add(pool, value, Address { container: pool.serial(node.target.container)?, key }, datum, flags)?;
+    merged.add(pool, value, TreeAddress { container: pool.serial(node.target.container)?, key }, datum, flags)?;
 
     if let Some(shape) = node.shape {
         merged.set_shape(value, shape);
@@ -166,8 +166,8 @@ fn add_node(trees: &mut Trees, id: Id, node: Node, position: Option<Position>, h
 }
 
 /// Adds a marker, or an insertion whose first value is dropped.
-fn add_empty_position(trees: &mut Trees, id: Id, position: Position) -> Option<()> {
-    let Trees { pool, merged, .. } = trees;
+fn add_empty_position(trees: &mut TreePair, id: Id, position: Position) -> Option<()> {
+    let TreePair { pool, merged, .. } = trees;
     let mut serial = pool.serial(id)?;
     let list = pool.serial(position.list)?;
     let after = position.after.map(|after| pool.serial_or_invalid(after));
@@ -182,7 +182,7 @@ fn add_empty_position(trees: &mut Trees, id: Id, position: Position) -> Option<(
     Some(())
 }
 
-fn complete_position(Trees { pool, merged, .. }: &mut Trees, serial: Serial, position: Position) {
+fn complete_position(TreePair { pool, merged, .. }: &mut TreePair, serial: Serial, position: Position) {
     merged.set_segment(serial, merged.segment(serial).max(position.segment));
     merged.set_identity(pool, serial, position.identity, position.tag);
     position.superseded_by.into_iter().for_each(|by| merged.supersede(serial, by));

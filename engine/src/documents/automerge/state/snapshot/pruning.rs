@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::pruned::{MergedParts, Node, Position, PrunedCopies};
 use crate::documents::automerge::format::{Atom, Id, Op, OpAction, OpKey};
-use crate::documents::automerge::trees::{Datum, Flag, IncrementTally, Serial, TreeRef, Trees, Writer};
+use crate::documents::automerge::trees::{Datum, Flag, IncrementTally, Serial, TreePair, TreeRef, Writer};
 
 /// A walk over a tree that finds what a snapshot must keep.
 struct Pruning<'a> {
@@ -27,7 +27,7 @@ struct Pruning<'a> {
 }
 
 /// Returns the operations that rebuild the plain tree, ascending, and all else. `roots` are the top-level maps to keep.
-pub(super) fn prune(trees: &Trees, roots: &BTreeSet<Id>, is_settled: &dyn Fn(Id) -> bool) -> (Vec<Op>, MergedParts) {
+pub(super) fn prune(trees: &TreePair, roots: &BTreeSet<Id>, is_settled: &dyn Fn(Id) -> bool) -> (Vec<Op>, MergedParts) {
     let mut plain = Pruning::new(trees.plain(), is_settled);
     if trees.plain.datum(Serial::ROOT).is_container() {
         plain.keep_contents(Serial::ROOT, false);
@@ -59,8 +59,8 @@ pub(super) fn prune(trees: &Trees, roots: &BTreeSet<Id>, is_settled: &dyn Fn(Id)
 
 /// Pins the merged values and positions that an earlier release can still write to, because the plain tree shows them.
 /// Returns what the kept parts of the plain tree stand for.
-fn pin_origins(trees: &Trees, plain: &Pruning<'_>, merged: &mut Pruning<'_>) -> PrunedCopies {
-    let Trees { pool, copies, .. } = trees;
+fn pin_origins(trees: &TreePair, plain: &Pruning<'_>, merged: &mut Pruning<'_>) -> PrunedCopies {
+    let TreePair { pool, copies, .. } = trees;
     let mut pin = |operation: Serial| {
         for serial in trees.merged.position_of(operation).into_iter().chain([operation]) {
             merged.pinned[serial.index()] = true;
@@ -256,8 +256,8 @@ impl<'a> Pruning<'a> {
 
         // A retried request can increment twice, and reads subtract the duplicate. If the original went to this same
         // counter, they always will, so subtract it for good.
-        let is_final = |attempt: &Id, (_, originals): &mut (i64, Vec<Id>)| {
-            (self.is_settled)(*attempt) && originals.contains(&counter)
+        let is_final = |attempt: &Id, (_, counted_in): &mut (i64, Vec<Id>)| {
+            (self.is_settled)(*attempt) && counted_in.contains(&counter)
         };
         for (_, (amount, _)) in tally.duplicates.extract_if(.., is_final) {
             tally.sum = tally.sum.wrapping_sub(amount);

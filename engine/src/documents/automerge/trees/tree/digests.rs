@@ -2,7 +2,7 @@
 //!
 //! Only a merge compares them, and hashing a value costs more than storing it. So the tree computes them on demand:
 //!
-//! - A container's shape derives from the values that its own change wrote into it, which have [`Flag::Original`].
+//! - A container's shape derives from the values that its own change wrote into it, which have [`Flag::WithContainer`].
 //! - An identity derives from the position's segment or id, unless a note has given it another one.
 //!
 //! A snapshot drops overwritten values, so it brings the shapes with it.
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Datum, Flag, Memo, Seen, Tree, TreeRef};
+use super::{Datum, Flag, Memo, SeenOps, Tree, TreeRef};
 use crate::documents::automerge::format::Digest;
 use crate::documents::automerge::trees::pool::{Pool, Serial, Serials};
 
@@ -67,7 +67,7 @@ impl Tree {
     }
 
     /// Gives a new insertion an identity that concurrent ones can share, and retires the `seen` ones that had it.
-    pub(crate) fn tag(&mut self, pool: &Pool, position: Serial, identity: Digest, seen: Seen<'_>) {
+    pub(crate) fn tag(&mut self, pool: &Pool, position: Serial, identity: Digest, seen: SeenOps<'_>) {
         let list = self.container(position);
         for earlier in self.currently_tagged(list, identity) {
             if seen.has(earlier, pool) {
@@ -223,15 +223,15 @@ impl TreeRef<'_> {
         }
 
         // The hash takes fields by their names, and all else in the order of its operations.
-        let mut originals: Vec<Serial> = self.originals(container).collect();
+        let mut first_values: Vec<Serial> = self.first_values(container).collect();
         let name = |value: Serial| self.name(self.slot_of(value));
-        originals.sort_by_key(|value| (name(*value), self.slot_of(*value), *value));
+        first_values.sort_by_key(|value| (name(*value), self.slot_of(*value), *value));
 
         let shape_of = |value: Serial| self.first_shape(value).unwrap_or_default();
         let shape = if let Datum::Map(_) = self.datum(container) {
-            Digest::map_shape(originals.into_iter().map(|value| (name(value), shape_of(value))))
+            Digest::map_shape(first_values.into_iter().map(|value| (name(value), shape_of(value))))
         } else {
-            Digest::list_shape(originals.into_iter().map(shape_of))
+            Digest::list_shape(first_values.into_iter().map(shape_of))
         };
         self.digests.shapes.lock().insert(container, shape);
         Some(shape)
@@ -246,7 +246,7 @@ impl TreeRef<'_> {
         }
     }
 
-    fn originals(self, container: Serial) -> impl Iterator<Item = Serial> {
-        self.tree.children(container).filter(move |value| self.has(*value, Flag::Original))
+    fn first_values(self, container: Serial) -> impl Iterator<Item = Serial> {
+        self.tree.children(container).filter(move |value| self.has(*value, Flag::WithContainer))
     }
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Tree;
 use crate::documents::automerge::format::Literal;
-use crate::documents::automerge::trees::pool::{Pool, Serial, Span};
+use crate::documents::automerge::trees::pool::{IndexRange, Pool, Serial};
 
 /// A value, a slot, or usually both: a slot has the serial of the operation that first wrote there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,8 +15,8 @@ pub(super) struct TreeEntry {
     pub(super) flags: FlagSet,
     /// The number of containers around it.
     pub(super) depth: u8,
-    /// One more than the index of its [`Links`]. Zero for a live value that is alone in its slot.
-    pub(super) links: u32,
+    /// One more than the index of its [`EntryExtras`]. Zero for a live value that is alone in its slot.
+    pub(super) extras: u32,
 }
 
 const _: () = assert!(size_of::<TreeEntry>() == 36);
@@ -28,7 +28,7 @@ pub(super) enum Label {
     #[default]
     None,
     /// A slot of a map, with its name.
-    Field(Span),
+    Field(IndexRange),
     /// A slot of a list.
     Position {
         /// The position that the author saw before it. [`Serial::ROOT`] at the start.
@@ -54,15 +54,15 @@ pub(crate) enum Datum {
     Unsigned([u32; 2]),
     Float([u32; 2]),
     Counter([u32; 2]),
-    Text(Span),
+    Text(IndexRange),
     /// A container has the serials of its slots. With [`Flag::Opened`], `start` is the index of a sequence instead.
-    Map(Span),
-    List(Span),
+    Map(IndexRange),
+    List(IndexRange),
 }
 
 /// What only an entry that a later operation has touched needs.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Links {
+pub(super) struct EntryExtras {
     /// For a slot, the value that arrived last. The others follow by [`Label::Rewrite`].
     pub(super) latest: Serial,
     /// For a slot, the number of its live values.
@@ -79,7 +79,7 @@ pub(crate) enum Flag {
     /// The value was written without a note.
     Legacy,
     /// The value was written by the change that created its container.
-    Original,
+    WithContainer,
     /// The container has a shape, which derives from its original values.
     Shaped,
     /// The container's slots are in a sequence, because their serials are not consecutive or an element was removed.
@@ -176,8 +176,8 @@ impl Datum {
             Literal::Float(number) => Self::Float(split(number.to_bits())),
             Literal::Counter(number) => Self::Counter(split(number.cast_unsigned())),
             Literal::Text(text) => Self::Text(pool.add_text(text)),
-            Literal::Map => Self::Map(Span::default()),
-            Literal::List => Self::List(Span::default()),
+            Literal::Map => Self::Map(IndexRange::default()),
+            Literal::List => Self::List(IndexRange::default()),
         }
     }
 

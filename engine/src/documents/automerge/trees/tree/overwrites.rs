@@ -57,12 +57,12 @@ pub(crate) struct IncrementTally {
 
 /// Which operations of the document the author of a change had seen.
 #[derive(Clone, Copy)]
-pub(crate) enum Seen<'a> {
+pub(crate) enum SeenOps<'a> {
     All,
     Only(&'a dyn Fn(Id) -> bool),
 }
 
-impl Seen<'_> {
+impl SeenOps<'_> {
     #[inline]
     pub(crate) fn has(self, operation: Serial, pool: &Pool) -> bool {
         matches!(self, Self::All) || self.has_id(pool.id(operation))
@@ -101,13 +101,13 @@ impl Tree {
             journal.overwritten.push(value);
         }
 
-        let earlier = self.links(value).overwrite;
+        let earlier = self.extras(value).overwrite;
         self.overwrites.chains.push((overwrite, earlier));
-        self.links_mut(value).overwrite = narrow(self.overwrites.chains.len());
+        self.extras_mut(value).overwrite = narrow(self.overwrites.chains.len());
 
         let slot = self.slot_of(value);
         if earlier == 0 {
-            self.links_mut(slot).live -= 1;
+            self.extras_mut(slot).live -= 1;
             if !self.has_live_value(slot) {
                 self.toggle_live(pool, slot);
             }
@@ -117,7 +117,7 @@ impl Tree {
 
     /// Overwrites a value and its duplicates, and covers what the author had `seen` inside it. Returns `None` if the
     /// value does not exist.
-    pub(crate) fn remove(&mut self, pool: &Pool, value: Serial, overwrite: Overwrite, seen: Seen<'_>) -> Option<()> {
+    pub(crate) fn remove(&mut self, pool: &Pool, value: Serial, overwrite: Overwrite, seen: SeenOps<'_>) -> Option<()> {
         if !self.is_value(value) {
             return None;
         }
@@ -174,16 +174,16 @@ impl Tree {
         Some(())
     }
 
-    /// Records an increment as a duplicate: another attempt of its request has incremented the counter `original`.
+    /// Records an increment as a duplicate: another attempt of its request has incremented the counter `counted`.
     pub(crate) fn mark_duplicate_increment(
         &mut self,
         pool: &Pool,
         Increment { id, counter, by }: Increment,
-        original: Id,
+        counted: Id,
     ) {
         if let Some(counter) = self.with(pool).find(counter) {
-            let (_, originals) = self.tally_mut(counter).duplicates.entry(id).or_insert((by, Vec::new()));
-            originals.push(original);
+            let (_, counted_in) = self.tally_mut(counter).duplicates.entry(id).or_insert((by, Vec::new()));
+            counted_in.push(counted);
         }
     }
 
@@ -213,12 +213,12 @@ impl Tree {
     /// The overwrites of a value, the last to arrive first.
     pub(crate) fn overwrites_of(&self, value: Serial) -> impl Iterator<Item = Overwrite> {
         let at = |link: u32| link.checked_sub(1).map(|index| self.overwrites.chains[index as usize]);
-        std::iter::successors(at(self.links(value).overwrite), move |(_, earlier)| at(*earlier))
+        std::iter::successors(at(self.extras(value).overwrite), move |(_, earlier)| at(*earlier))
             .map(|(overwrite, _)| overwrite)
     }
 
     /// Whether a value was written only to be listed as a conflict. Such a value overwrites itself.
-    pub(crate) fn is_loser(&self, value: Serial) -> bool {
+    pub(crate) fn is_written_as_rival(&self, value: Serial) -> bool {
         self.overwrites_of(value).any(|overwrite| overwrite.by == value)
     }
 
@@ -256,7 +256,7 @@ impl Tree {
     }
 
     /// Covers the `seen` values and increments inside a value, but not the value itself. Returns whether that was all.
-    fn cover(&mut self, pool: &Pool, value: Serial, seen: Seen<'_>) -> bool {
+    fn cover(&mut self, pool: &Pool, value: Serial, seen: SeenOps<'_>) -> bool {
         let mut has_seen_all = true;
         let mut next = Serials::from([value]);
         while let Some(inner) = next.pop() {
@@ -314,8 +314,8 @@ impl TreeRef<'_> {
         }
 
         // A value that is written only to be listed as a conflict (`OpRole::Loses`) overwrites itself.
-        let was_written_as_loser = self.overwrites_of(value).map(|overwrite| overwrite.by).eq([value]);
-        if was_written_as_loser && !self.has(value, Flag::Covered) && !ignored(self.id(value)) {
+        let was_written_as_rival = self.overwrites_of(value).map(|overwrite| overwrite.by).eq([value]);
+        if was_written_as_rival && !self.has(value, Flag::Covered) && !ignored(self.id(value)) {
             return Some(self.id(value));
         }
 

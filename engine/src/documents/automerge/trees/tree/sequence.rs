@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 
 use crate::documents::automerge::format::Id;
-use crate::documents::automerge::trees::pool::{Pool, Serial, Span, narrow};
+use crate::documents::automerge::trees::pool::{IndexRange, Pool, Serial, narrow};
 
 const BLOCK_SLOTS_MAX: usize = u64::BITS as usize;
 
@@ -44,7 +44,7 @@ pub(super) struct Point {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Members<'a> {
     /// Consecutive serials. In a list, all have a live value.
-    Range(Span),
+    Range(IndexRange),
     Opened(&'a Sequence),
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct LivePositions<'a> {
 }
 
 impl Sequence {
-    pub(super) fn from_range(slots: Span, pool: &Pool) -> Self {
+    pub(super) fn from_range(slots: IndexRange, pool: &Pool) -> Self {
         let end = slots.start + slots.len;
         let starts = (slots.start..end.max(slots.start + 1)).step_by(BLOCK_SLOTS_MAX);
 

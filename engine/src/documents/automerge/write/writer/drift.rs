@@ -16,10 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::documents::automerge::format::Literal;
 use crate::documents::automerge::read::{self, Array, Object, Shown};
-use crate::documents::automerge::trees::{Flag, LivePositions, Serial, Tree, Trees};
+use crate::documents::automerge::trees::{Flag, LivePositions, Serial, Tree, TreePair};
 
 pub(super) struct Drift<'a> {
-    trees: &'a Trees,
+    trees: &'a TreePair,
     merged: TouchedPaths,
     plain: TouchedPaths,
 }
@@ -28,7 +28,7 @@ pub(super) struct Drift<'a> {
 struct TouchedPaths(BTreeMap<(Serial, Serial), bool>);
 
 impl<'a> Drift<'a> {
-    pub(super) fn new(trees: &'a Trees) -> Self {
+    pub(super) fn new(trees: &'a TreePair) -> Self {
         Self { trees, merged: TouchedPaths::new(&trees.merged), plain: TouchedPaths::new(&trees.plain) }
     }
 
@@ -86,7 +86,7 @@ impl<'a> Drift<'a> {
 
     /// Whether a merged container and a plain one hold the very same values at all levels, and no concurrent ones.
     pub(super) fn have_same_contents(&self, container: Serial, host: Serial) -> bool {
-        let Trees { merged, plain, .. } = self.trees;
+        let TreePair { merged, plain, .. } = self.trees;
         if merged.has(container, Flag::Tangled) {
             return false;
         }
@@ -127,7 +127,7 @@ impl<'a> Drift<'a> {
     }
 
     fn is_aligned(&self, array: &Array<'_>, host: Serial, positions: &LivePositions<'_>, is_suspect: bool) -> bool {
-        let Trees { merged, plain, copies, .. } = self.trees;
+        let TreePair { merged, plain, copies, .. } = self.trees;
         if array.layout.len() != positions.len() {
             return false;
         }

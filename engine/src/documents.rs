@@ -3,19 +3,30 @@
 //! The protocol sees only [`ChangeHeader`]s, which the [`gate`] validates. Content is behind the [`Document`] trait.
 //!
 //! - Every change descends from the *genesis*, an empty change that is derived from the [`DocumentId`] and never stored
-//!   or sent. So a change cannot be replayed into another document.
+//!   or sent. So no other document accepts the change.
 //! - A delete is an empty change. A document is deleted if all its heads are deletes, so a concurrent edit revives it.
 //!
 //! A peer's change passes two checks. The *gate* looks only at its metadata, before the change is stored. The *trial*
 //! then applies its operations, which costs more and can wait until the content is needed. A change that fails either
-//! is quarantined.
+//! is quarantined: it is stored, but has no effect.
 //!
 //! A [`Log`] is the graph of a document's changes, and a [`Cut`] stands for those that a snapshot replaces. A change is
 //! *late* if it builds on history that the cluster has trimmed. It cannot be applied, so a server makes its edit again
-//! as a new change, its *replay*.
+//! as a new change, its *replay*. The code for that is in `automerge/replay.rs`, which this module re-exports as
+//! `replay`.
 //!
 //! [`AutomergeDocument`] is the real document. The doc of its module, `automerge`, follows one edit and one replay
 //! through all its layers. [`ModelDocument`] is a cheap stand-in for simulations.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `id` | names documents and scopes |
+//! | `json`, `exact` | check the limits of JSON, apply patches to it, and parse it |
+//! | `subsequence` | finds what two lists have in common |
+//! | `editor`, `lifetime` | put the user's name and the time to live into a change |
+//! | `lineage` | says which changes a document has merged or replayed |
+//! | [`gate`] | holds the log, and checks a change's metadata against it |
+//! | `automerge`, `model` | implement [`Document`] |
 //!
 //! The engine uses a [`Document`] in these ways:
 //!
@@ -23,12 +34,17 @@
 //! |---|---|
 //! | load it | `new`, or `resume` with a snapshot, and then `apply` with the verified changes |
 //! | take a peer's change | `header` for the gate, and later `trial` |
-//! | edit it | `has_applied` to recognise a retry, and then `edit_signed` |
+//! | edit it | `has_applied` to recognise a retry, and then `edit_signed` with a [`Signature`] |
 //! | read it | `value` and `conflicts` |
-//! | shorten its log | `compact` |
+//! | take a snapshot | `compact` |
+//! | remove the duplicates of retries and replays | `correction`, and then `edit_signed` with its result |
+//! | replay a late change | `as_automerge`, because `replay` works on that type alone, and then `edit_signed` |
+//!
+//! A signature is the metadata of a new change, such as its actor, time and idempotency key. It involves no
+//! cryptography.
 //!
 //! The other methods are shortcuts or optional features. For example, if an edit `is_slow`, a job on another thread
-//! first computes its operations as a plan, which reaches `edit_signed` in the [`Signature`].
+//! first computes its operations as a plan, which reaches `edit_signed` in the signature.
 
 mod automerge;
 mod editor;

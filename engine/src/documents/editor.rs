@@ -1,4 +1,7 @@
-//! Edit attribution.
+//! The user in whose name a change was written, its [`Editor`].
+//!
+//! The name travels in the change's message, as `by ann`. It plays no part in merging values, but an idempotency key
+//! belongs to one editor.
 
 use std::fmt;
 

@@ -13,9 +13,9 @@
 //! - **Actors.** The actor is bound to a node, and operations refer only to actors of ancestors.
 //!
 //! **Equivocation** is the exception. Automerge cannot hold two changes with one (actor, seq). If several pass the
-//! rules above, the lowest hash wins, regardless of arrival order or trial results. The losers and their descendants
+//! rules above, the lowest hash wins, regardless of arrival order or trial results. The others and their descendants
 //! are quarantined, even if already applied. Honest nodes never equivocate. Trial results are ignored because a replica
-//! may not have run the trial. A loser gets the reason [`Quarantine::SequenceGap`].
+//! may not have run the trial. Each of those others gets the reason [`Quarantine::SequenceGap`].
 //!
 //! Callers name a change by its index, which counts from the start of the full log. Inside a [`Log`], a change has a
 //! ordinal instead: 0 is the genesis, and `i + 1` is the `i`th entry in memory. A change is live unless it is

@@ -1,7 +1,7 @@
 //! How long a change keeps its document alive. `docs/decisions/expiry.md` states the laws.
 //!
-//! A change records its lifetime in its message, the free text of an Automerge change, before the name of the user
-//! who made the edit. Earlier releases store and forward such a change like any other.
+//! A change records its lifetime in its message, the free text of an Automerge change, before the name of the user who
+//! made the edit. Release 0.1.0 stores and forwards such a change like any other.
 //!
 //! | Message | The change | `DeadlineEffect` |
 //! |---|---|---|

@@ -1,7 +1,7 @@
 //! What a document remembers of where its changes come from, even after they are trimmed.
 //!
-//! A replay names the late change that it stands for in a [`ReplayRecord`], so that no edit counts twice. The record
-//! also has the idempotency keys of its requests, and says if an edit was listed for an operator instead.
+//! A replay names the late change that it stands for in a [`ReplayRecord`], so that no edit counts twice. That replay
+//! record also has the idempotency keys of its requests, and says if an edit was listed for an operator instead.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub struct Horizon {
     last_ops: Vec<(ActorBytes, u32)>,
 }
 
-/// The operation that created a value. The default stands for a creation that an earlier release has trimmed away.
+/// The operation that created a value. The default stands for a creation that release 0.1.0 has trimmed away.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct OperationId {
     pub(crate) actor: ActorBytes,
@@ -106,12 +106,12 @@ impl Horizon {
 }
 
 impl ReplayRecord {
-    /// The actor and sequence number of the first covered change. The replay of a replay keeps that first.
+    /// The actor and sequence number of the first late change that it names. The replay of a replay keeps that first.
     pub(crate) fn first_original(&self) -> Option<(ActorBytes, u64)> {
         self.changes.first().map(|(actor, done)| (*actor, done.fields))
     }
 
-    /// Adds the progress of some actors. Those that the record has keep their order.
+    /// Adds the progress of some actors. Those that it already names keep their order.
     pub(crate) fn add_progress(&mut self, changes: impl IntoIterator<Item = (ActorBytes, Replayed)>) {
         for (actor, progress) in changes {
             match self.changes.iter_mut().find(|(known, _)| *known == actor) {

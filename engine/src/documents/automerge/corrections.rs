@@ -1,4 +1,4 @@
-//! Finds what was written twice for one request, and drafts the change that removes it.
+//! Drafts the changes that make a request count once, although two servers have carried it out.
 //!
 //! # One request, several attempts
 //!
@@ -8,20 +8,22 @@
 //! - A client gets no response, and retries on a server that lacks the first change.
 //! - Two servers hold the same late change, and both replay it.
 //!
-//! These are one problem. Either way the request has two attempts, and each value that they write has a duplicate. The
-//! merge hides most duplicates: equal values of a field are no conflict, insertions with one identity are one element,
-//! and increments with one receipt count once. Two things can still go wrong:
+//! Either way the request has two attempts, and each value that they write has a duplicate. The merge hides most
+//! duplicates: equal values of a field are no conflict, insertions with one identity are one element, and increments
+//! with one receipt count once. Two things can still go wrong:
 //!
 //! - **Both duplicates show.** The attempts ran on different versions of an array, and gave one element two identities.
 //! - **One duplicate outlives the other.** A client removes, overwrites or moves the one that it has seen, and the
 //!   other takes its place.
 //!
-//! The merge cannot hide these too, because earlier releases would read other values from the same changes. So a server
-//! writes a *correction*: a change of its own that leaves the document as if there had been one attempt.
+//! The merge cannot hide these too, because servers of earlier releases would then read other values from the same
+//! changes. So a server writes a *correction*: a change of its own that leaves the document as if there had been one
+//! attempt. Most corrections remove a duplicate. Others move an element back, or repeat a delete that a silent change,
+//! such as a correction, has undone.
 //!
-//! The two cases need different searches. Two replays name the same late change, so their duplicates are known exactly.
-//! Two servers that diff one PUT against different arrays write different operations, so their duplicates must be found
-//! by comparing values.
+//! Retries and replays need different searches. Two replays name the same late change, so their duplicates are known
+//! exactly. Two servers that diff one PUT against different arrays write different operations, so their duplicates must
+//! be found by comparing values.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -34,6 +36,12 @@
 //! The searches start from what the [`state`](super::state) has recorded while it applied the changes. The engine asks
 //! for the [`next`] correction before it serves the document again. A [`replay`](super::replay) that can see the other
 //! attempt avoids the duplicates in the first place.
+//!
+//! # Which server corrects
+//!
+//! Every server that serves the document does, except that a leaf corrects only its own changes. So several can write
+//! the same correction concurrently. That is safe, because all choose the same duplicate to keep, and removing a value
+//! twice equals removing it once.
 
 mod deletes;
 mod duplicates;

@@ -7,8 +7,8 @@
 //! | [`key_records`] | records the idempotency key of a request that has no change of its own |
 //! | [`file`](mod@file) | exports the document for the Automerge library |
 //!
-//! A document has one form, whether it was ever merged or not. An edit or a merge visits only the values that it
-//! touches: `docs/decisions/one-form.md` explains how.
+//! A document uses the same structures, whether it has ever had concurrent changes or not. An edit or a merge visits
+//! only the values that it touches: `docs/decisions/one-form.md` explains how.
 
 mod edits;
 mod file;
@@ -303,7 +303,7 @@ impl AutomergeDocument {
         self.built.state().exists()
     }
 
-    /// Whether reads follow the rules of an earlier release. An ordinary edit must then precede a drafted change, to
+    /// Whether reads follow the rules of release 0.1.0. An ordinary edit must then precede a drafted change, to
     /// preserve the value.
     pub(crate) const fn has_legacy_value(&self) -> bool {
         self.legacy_value.is_some()

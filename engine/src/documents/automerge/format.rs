@@ -11,7 +11,7 @@
 //! | [`identity`] | defines the hashes that decide which concurrent writes are the same |
 //! | [`receipts`] | identifies a request, and remembers the requests that a document has applied |
 //! | [`note`] | records what the author of a change meant |
-//! | [`links`] | records which operations of a replay stand for a late change |
+//! | [`links`] | records where a replay has put the values of its late change |
 //! | [`requests`] | reads from an encoded change which request it has carried out |
 //!
 //! The Automerge library decodes only changes in an unusual layout. It panics on hostile input, so bytes reach it only
@@ -24,15 +24,18 @@
 //!
 //! A *note* is the part of a change that says what its author meant, where the operations cannot. It does so by giving
 //! an operation a *role*, such as "this insertion is a move". The note travels in the *scratch field*: the top-level
-//! field with the empty name, where a change puts what Automerge must not show, and deletes it again. A *legacy change*
-//! comes from release 0.1.0 or an earlier one, and has no note.
+//! field with the empty name, where a change puts what Automerge must not show, and deletes it again.
+//!
+//! A change without operations, such as a delete, has no note. A document's first creation may lack one too. Any other
+//! change without a note is a *legacy change*, from release 0.1.0 or an earlier one.
 //!
 //! A *shape* is a hash of a value with all its contents. An *identity* is a hash that names an array element: two
 //! insertions with the same identity read as one element.
 //!
-//! A *receipt* identifies a request, by the hashes of its idempotency key and of its edit. An *attempt* is a change
-//! that carries out a request. A request has several if its client retries it on a server that lacks the first, or if
-//! servers replay it. A value that exists twice because two attempts have each written it is a *duplicate*.
+//! A *receipt* identifies a request, by two hashes: that of its idempotency key, and that of its edit. An *attempt* is
+//! a change that carries out a request. A request has several if its client retries it on a server that lacks the
+//! first, or if servers replay it. A value that exists twice because two attempts have each written it is a
+//! *duplicate*.
 //!
 //! A change is *silent* if it holds no write of a client. A server writes such changes for its own purposes, and they
 //! must not undo a concurrent delete.

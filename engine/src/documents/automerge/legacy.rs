@@ -54,7 +54,7 @@ pub(crate) fn value(source: &Source, state: &DocumentState) -> Option<LegacyValu
         return None;
     }
 
-    // Earlier releases show the values of a deleted document again if a server that never saw it creates the key. Those
+    // Release 0.1.0 shows the values of a deleted document again if a server that never saw it creates the key. Those
     // values must stay deleted, so the merged tree applies.
     if all_lives(&state.history.head_stamps()).len() != state.roots.lives.len() {
         return None;

@@ -10,7 +10,7 @@
 //! `{"b": 2}`, it reads as `{"a": 1, "b": 2}`.
 //!
 //! Of values that do not unite, one wins. A *rival* is a value that is neither shown nor overwritten: it has lost, or
-//! it holds a stranded write. Reads list the rivals as conflicts.
+//! it holds a stranded write. A read reports a field or element with a rival as a conflict.
 //!
 //! A *view* is the document as JSON in which each part remembers where it is stored, and which rivals it has. An edit
 //! changes a view, and never the tree itself.

@@ -1,7 +1,8 @@
 //! Builds the state of a document from its snapshot and its changes.
 //!
-//! The state, [`DocumentState`], consists of the two trees, the history, and what the document remembers of requests.
-//! It cannot undo a change, so the document also keeps the [`Source`] that the state was built from.
+//! The state, [`DocumentState`], is what the replica calls the content. It consists of the two trees, a `History` that
+//! says which change has seen which, and what the document remembers of requests. It cannot undo a change, so the
+//! document also keeps the [`Source`] that the state was built from.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -17,7 +18,8 @@
 //! | [`single`] | reads what one change shows, without building a state |
 //! | [`built`] | keeps a source with its state, and refuses invalid changes |
 //!
-//! The first three only keep records while changes are applied. [`corrections`](super::corrections) acts on them.
+//! The first three only observe the changes while they are applied. [`corrections`](super::corrections) acts on what
+//! they find.
 
 mod attempts;
 mod built;

@@ -1,11 +1,14 @@
 //! Turns a request into the operations and the note of one change.
 //!
-//! A client's request takes the first path, and a replay or a correction the second:
+//! A client's request takes the first path. A replay takes the second, and so does the correction of one:
 //!
 //! ```text
 //!   request --edit--> changed view --writer--> Written
-//!   effects on stored values --------draft---> Drafted, which holds a Written
+//!   writes to stored values ---------draft---> Drafted, which holds a Written
 //! ```
+//!
+//! [`Written`] is the result of both: the operations and their note. [`Drafted`] adds what the note says about a
+//! replay. If the result has to wait for the engine, it travels in a [`Plan`].
 //!
 //! | Module | Job |
 //! |---|---|
@@ -14,7 +17,7 @@
 //! | [`written`] | collects operations and their note |
 //! | [`writer`] | finds the operations that store a changed view in both trees |
 //! | [`whole_arrays`] | rewrites a request whose exact operations would not fit into a change |
-//! | [`cost`] | estimates whether a request is too slow for the engine's task |
+//! | [`cost`] | estimates whether a request is so slow that it needs a job |
 //! | [`request`] | runs `edit` and then `writer` for one request, and checks the limits |
 //! | [`draft`] | collects operations that name stored values directly |
 //! | [`plan`] | holds finished operations until the engine has chosen their author |

@@ -1,4 +1,5 @@
-//! A [`Cut`] replaces the first changes of a [`Log`] to bound memory.
+//! A [`Cut`] replaces the first changes of a [`Log`] to bound memory. It marks how far a snapshot reaches. After a
+//! compaction, the replaced changes are still on disk. After a trim, they are gone.
 //!
 //! It keeps their heads, each author's last change and the dependencies of later changes. Existing changes may be
 //! concurrent with the cut, since continuous edits on several servers leave no clean split. Future changes must descend

@@ -1,12 +1,12 @@
 //! Finds the equal array values that clients meant to exist only once.
 //!
-//! For a PUT, a server diffs the client's array against its own, and inserts the elements that it lacks. Suppose that A
-//! holds `[a, b]`, B holds `[a]`, and both receive `[a, b, c]` with one idempotency key. Both add `c`. B also adds a
-//! copy of the `b` that A already held.
+//! For a PUT, a server diffs the client's array against its own, and inserts the elements that it lacks. Suppose that a
+//! JSON Patch has appended `b` on A, so that A holds `[a, b]` while B still holds `[a]`. Both receive the PUT
+//! `[a, b, c]` with one idempotency key, and both add `c`. B also adds a second `b`.
 //!
 //! Two equal values are thus duplicates if two attempts of a request have each added one, like the two `c`, or if one
-//! is such a copy of the other, like the two `b`. The retries of other requests can copy these again. The search
-//! therefore forms equivalence classes, each with all duplicates of one value.
+//! attempt has added what the other's server already held, like the two `b`. The retries of other requests can add
+//! further ones. The search therefore forms equivalence classes, each with all duplicates of one value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +60,7 @@ impl<'a> DuplicateSearch<'a> {
             edges.entry(other).or_default().push(one);
         }
 
-        // Each connected component of the links is a class.
+        // Each connected component of the edges is a class.
         let mut classes = Vec::new();
         while let Some((first, mut next)) = edges.pop_first() {
             let mut class = vec![first];
@@ -75,11 +75,11 @@ impl<'a> DuplicateSearch<'a> {
         classes
     }
 
-    /// Links the `equal` values that two attempts have written twice. The attempt that has added more is the `adder`,
+    /// Pairs the `equal` values that two attempts have written twice. The attempt that has added more is the `adder`,
     /// and the other the `holder`.
     ///
-    /// For example, the holder had `x1` and has added `x2`, and the copier has added `x3` and `x4`. Then `x3` links to
-    /// the added `x2`, and `x4` to the held `x1`.
+    /// For example, the holder had `x1` and has added `x2`, and the adder has added `x3` and `x4`. Then `x3` pairs with
+    /// the added `x2`, and `x4` with the held `x1`.
     fn edges_between(&self, one: &Attempt, other: &Attempt, equal: &BTreeSet<Id>) -> Vec<(Id, Id)> {
         let added = |attempt| equal.iter().copied().filter(|id| self.has_added(attempt, *id)).collect::<Vec<_>>();
         let mut sides = [(one, added(one)), (other, added(other))];
@@ -97,15 +97,15 @@ impl<'a> DuplicateSearch<'a> {
         attempt.wrote(id) && (attempt.is_diff || is_insertion())
     }
 
-    /// Whether the holder's server had this value, so that only the copier's diff had to add it.
+    /// Whether the holder's server had this value, so that only the adder's diff had to add it.
     fn was_added_again(&self, id: Id, holder: &Attempt, adder: &Attempt) -> bool {
         if !holder.is_diff || !adder.is_diff {
             return false;
         }
 
         let was_held = self.has_seen(holder, id) && !holder.wrote(id) && !self.has_seen_removal(holder, id);
-        // The copier lacked the value if it never arrived there, or was removed there. A removal counts only if the
-        // copier is the retry: if it preceded the first attempt, the client means to add the value again.
+        // The adder lacked the value if it never arrived there, or was removed there. A removal counts only if the
+        // adder is the retry: if it preceded the first attempt, the client means to add the value again.
         let was_lacking = !self.has_seen(adder, id) || (self.has_seen_removal(adder, id) && holder.wall <= adder.wall);
         was_held && was_lacking
     }

@@ -1,16 +1,16 @@
 //! Finds the array elements that a second replay shows in the wrong place.
 //!
-//! If B and C both replay the insertion or move of an element, it has two places in the list, and reads show it at the
-//! first. That is right as long as neither server has gone further. Otherwise:
+//! If B and C both replay the insertion or move of an element, it has two positions in the list, and reads show it at
+//! the first. That is right as long as neither server has gone further. Otherwise:
 //!
 //! | B has then | Without a correction |
 //! |---|---|
-//! | moved the element again | That supersedes only B's place. C's is stale, and may still show the element. |
-//! | put another element before it | C's place may come before both, and so reverse their order. |
+//! | moved the element again | The move replaces only B's position. C's is stale, and may still show the element. |
+//! | put another element before it | C's position may come before both, and so reverse their order. |
 //!
-//! A correction moves the element to B's place, because only a move can supersede a place. No client has meant that
+//! Only a move can replace a position, so a correction moves the element to where B has it. No client has meant that
 //! move, so the correction [marks](crate::documents::automerge::format::links::CORRECTED_MOVES) it. A later replay then
-//! takes the new place for the old one.
+//! treats the new position as the old one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,16 +4,23 @@
 //! is then stale. For example, B and C both hold the late change `x = 1`, and only C holds its successor `x = 2`. C's
 //! replays overwrite C's 1, and B's 1 remains as a conflict. A merge of the late changes themselves would have none.
 //!
-//! | Left behind | Example, after B and C have both replayed one late change |
-//! |---|---|
-//! | a stale value | It has added `x`. B removes `x`, and C's stays. |
-//! | a [misplaced element](misplaced) | It has moved `x`. B moves `x` again, and C's move can win. |
-//! | a stale life | It has created the document. B deletes that and creates another, which unites with C's. |
-//! | a skipped write | It has written `x`. B skips it, because a later creation discards it, and C's `x` stays. |
-//! | a needless conflict | It has edited `x`. B removes `x`, and C's edit makes that a conflict. |
-//! | a duplicate copy | It has edited a value that the cluster had removed. Both write a copy as a conflict. |
+//! The search looks for six things. In each example, B and C hold the same late change, and do not see each other's
+//! replays.
 //!
-//! If a stale value holds a write that its remover did not know, the correction keeps a copy as a conflict.
+//! - **A stale value.** Both replay the addition of `x`. B then removes its `x`, and C's stays.
+//! - **A [misplaced element](misplaced).** Both replay a move of `x`. B then moves `x` again, but C's move can still
+//!   decide where it shows.
+//! - **A stale life.** Both replay the creation of the document. B then deletes the document and creates it again. The
+//!   fields of C's creation still show, beside the new ones.
+//! - **A skipped write.** The late change sets `x`. B also holds later changes that delete the document and create it
+//!   again, so it does not replay `x`. C does, and its `x` stays.
+//! - **A needless conflict.** Both replay an edit inside `x`. B then removes `x`. The removal has not seen C's replay,
+//!   so reads report `x` as a conflict.
+//! - **A duplicate rival.** The late change edits a value that the cluster has removed. Both replays write that value
+//!   as a rival, so reads report it twice.
+//!
+//! If a stale value holds a write that its remover did not know, the correction writes the value again as a rival. If
+//! two servers do that concurrently, the next correction removes the duplicate rival.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,7 +87,7 @@ fn draft_correction(state: &mut DocumentState, may_remove: impl Fn(Id) -> bool) 
     for (&value, &leftover) in &found {
         draft.overwrite(value);
 
-        // The copy of a container has all its contents.
+        // The rival of a container has all its contents.
         let is_in_rival = tree.ancestors(value).any(|around| found.get(&around) == Some(&Leftover::Conflict));
         if leftover == Leftover::Conflict && !is_in_rival {
             draft.keep_as_rival(&[value]);
@@ -181,8 +188,8 @@ impl<'a> ReplaySearch<'a> {
         }
     }
 
-    /// Copies do not read as one, so a client that restores each listed element would insert it twice. Every server
-    /// keeps those of the greatest author.
+    /// Such rivals do not read as one, so a client that restores each listed element would insert it twice. Every
+    /// server keeps those of the greatest author.
     fn find_duplicate_rivals(&mut self) {
         let Self { state, tree, .. } = *self;
         let mut rivals = Vec::new();
@@ -199,7 +206,7 @@ impl<'a> ReplaySearch<'a> {
 
         let mut keepers = BTreeMap::new();
         for (request, rival) in rivals {
-            // The copy of a removed element has a position of its own in each replay.
+            // The rival of a removed element has a position of its own in each replay.
             let slot = tree.slot_of(rival);
             let has_own_position = request.is_some() && tree.is_position(slot) && !tree.has_live_value(slot);
             let place = path(tree, if has_own_position { tree.container(rival) } else { rival });
@@ -276,7 +283,7 @@ fn path(tree: TreeRef<'_>, value: Serial) -> Vec<SlotName<'_>> {
     tree.slots_around(value).map(name).collect()
 }
 
-/// Whether a replayed creation, which has this clock, covers the original of another replay without having seen any
+/// Whether a replayed creation, which has this clock, records the original of another replay without having seen any
 /// replay of it.
 fn has_skipped(state: &DocumentState, creation: &ReplayedChange, clock: &VectorClock, replay: &ReplayedChange) -> bool {
     let is_recorded = state.replays.is_known_by_other_replay(replay.first, |id| id == creation.first);

@@ -1,17 +1,21 @@
 //! Removes the array elements that a retried request has duplicated.
 //!
-//! A PUT inserts the elements that its server lacks. Suppose that server A holds `[a, b]`, server B only `[a]`, and
-//! both receive `[a, b, c]` with one idempotency key. A inserts `c`, and B inserts `b` and `c`. Two things can go
-//! wrong:
+//! A PUT inserts the elements that its server lacks. Suppose that a JSON Patch has appended `b` on server A, so that A
+//! holds `[a, b]` while B still holds `[a]`. Both receive the PUT `[a, b, c]` with one idempotency key. A inserts `c`,
+//! and B inserts `b` and `c`.
+//!
+//! A PUT derives an element's identity from its left neighbour, and a JSON Patch does not. So the two `b` have
+//! different identities, and therefore the two `c` as well. Two things can go wrong:
 //!
 //! - The servers merge to `[a, b, c, b, c]`. The same happens if a replay and a retry each append one element.
-//! - A client removes `c` on A, and B's `c` revives the element.
+//! - A client removes `c` on A, and B's `c` takes its place.
 //!
 //! The clients meant the values of a [class](mod@super::duplicates) to exist only once. So in each class:
 //!
 //! - A value is unwanted if a client has removed another one and could not see it.
-//! - Of the rest, the one with the lowest `Precedence` stays, and the others are unwanted. That order is the same on
-//!   every replica, so replicas that know different requests do not remove each other's choice.
+//! - Of the rest, one stays, and the others are unwanted. `Precedence` chooses it: a value of a JSON Patch or a replay
+//!   before that of a PUT, and that of an earlier PUT before that of a later one. That order is the same on every
+//!   replica, so replicas that know different requests do not remove each other's choice.
 //!
 //! An element can show several values that have united. The correction removes it if all of them are unwanted, and it
 //! has no conflict.
@@ -207,7 +211,7 @@ impl<'a> RetrySearch<'a> {
     }
 }
 
-/// The values that an element shows: the winners, and the concurrent losers that have the same JSON.
+/// The values that an element shows: the winners, and the concurrent rivals that have the same JSON.
 fn shown(tree: TreeRef<'_>, item: &Item<'_>) -> impl Iterator<Item = Id> {
     let Item { stored, rivals, .. } = item;
     let equal = rivals.iter().filter(|rival| rival.was_equal && rival.removed_by.is_none());

@@ -2,15 +2,15 @@
 //!
 //! An ordinary edit takes three steps:
 //!
-//! 1. `write` finds its operations, in the first [`Style`] that fits into a change.
+//! 1. `write` finds its operations, in the first [`Style`] that fits into a change. `write::request` lists the styles.
 //! 2. `encode` turns them and their note into a change that follows the document's heads.
 //! 3. The state applies that change, exactly as it applies a peer's.
 //!
-//! The methods call the last two steps together a commit. It happens in memory, and the engine stores the change
-//! afterwards.
+//! All this happens in memory, and the engine stores the change afterwards.
 //!
-//! For a slow edit, a job takes the first step ahead, with `plan_for_any_author`. A replay or a correction comes with
-//! its operations already. A document's first change needs no state, because it is encoded straight from its JSON.
+//! For a slow edit, a job takes the first step ahead, with `plan_for_any_author`. A replay, and the correction of one,
+//! come with their operations already. A document's first change needs no state, because it is encoded straight from
+//! its JSON.
 
 use bytes::Bytes;
 
@@ -48,7 +48,7 @@ impl AutomergeDocument {
         Ok(authored.into_iter().collect())
     }
 
-    /// Writes and commits an edit, in the first [`Style`] that fits into a change.
+    /// Writes and applies an edit, in the first [`Style`] that fits into a change.
     fn apply_edit(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
@@ -96,7 +96,7 @@ impl AutomergeDocument {
         RequestWriter { state, legacy_value: self.legacy_value.as_deref() }.write(by, request, style)
     }
 
-    /// Attaches the note and commits the change, unless it has no effect. On error, the document is unchanged.
+    /// Attaches the note and applies the change, unless it has no effect. On error, the document is unchanged.
     fn apply_with_note(
         &mut self,
         by: Signature<'_>,
@@ -169,8 +169,8 @@ impl AutomergeDocument {
         Ok(authored)
     }
 
-    /// Commits a change without operations, if possible without a state: a work queue deletes documents that it
-    /// has only created, and never reads them.
+    /// Applies a change without operations, if possible without a state: a work queue deletes documents that it has
+    /// only created, and never reads them.
     fn apply_empty(&mut self, by: Signature<'_>, message: &str) -> Result<Authored, EditRefused> {
         let last = match self.built.source().changes().last() {
             Some(last) if self.built.is_unbuilt() && last.header.actor == *by.actor => &last.header,
@@ -190,7 +190,7 @@ impl AutomergeDocument {
         Ok(authored)
     }
 
-    /// Commits a client's edit to its branch, in one style. Returns `None` if it has no effect.
+    /// Applies a client's edit to its branch, in one style. Returns `None` if it has no effect.
     pub(in crate::documents::automerge) fn apply_to_branch(
         &mut self,
         by: Signature<'_>,

@@ -13,8 +13,8 @@
 //! The closing change exists only in the file, so it needs no note and has no limit on its size. A file without history
 //! is just the closing change of an empty document.
 //!
-//! The [writer](crate::documents::automerge::write) of ordinary edits cannot do this job. It serves earlier releases of
-//! knot, which unite concurrent objects, whereas the library shows only one of them.
+//! The [writer](crate::documents::automerge::write) of ordinary edits cannot do this job. It serves release 0.1.0,
+//! which unites concurrent objects, whereas the library shows only one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Records the idempotency key of a request that has no change of its own to hold it.
 //!
-//! A PUT of the present value writes nothing, and a delete can have no note. If a client retries one after another
-//! write, it must still not undo that write. So the server adds a key record: a change with only a note, which holds
-//! the receipt. That change is silent, and so loses against a concurrent delete.
+//! A PUT of the present value writes nothing, and a delete has no operations, so it cannot hold a note. If a client
+//! retries one after another write, it must still not undo that write. So the server adds a key record: a change with
+//! only a note, which holds the receipt. That change is silent, and so loses against a concurrent delete.
 
 use super::AutomergeDocument;
 use crate::documents::automerge::format::{Receipt, delete_after, direct_request};

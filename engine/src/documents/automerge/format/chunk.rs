@@ -5,7 +5,7 @@
 //! timestamps, author footers and overlong integers.
 //!
 //! ```text
-//! chunk:  magic 4 | checksum 4 | type u8 | length | body          the hash covers everything from the type on
+//! chunk:  magic 4 | checksum 4 | type u8 | length | body          the hash includes everything from the type on
 //! body:   deps | actor | seq | start_op | time | message | other actors | column ids and lengths | column data
 //! ```
 //!

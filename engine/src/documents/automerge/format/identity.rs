@@ -3,6 +3,14 @@
 //!
 //! For example, two servers each receive a PUT that turns `[a]` into `[a, b]`. Both derive the identity of `b` from
 //! that of `a` and the shape of `b`, so they merge to `[a, b]` instead of `[a, b, b]`.
+//!
+//! | An element that | derives its identity from |
+//! |---|---|
+//! | its array was created with | its index at that time |
+//! | a PUT or merge patch inserts | its left neighbour's identity and its own shape |
+//! | a JSON Patch inserts, with an idempotency key | the request's receipt |
+//! | a JSON Patch inserts, without a key | its operation id, so it equals no other |
+//! | a JSON Patch moves in from elsewhere | the id of the moved value |
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

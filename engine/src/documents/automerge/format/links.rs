@@ -1,20 +1,31 @@
-//! Records which operations stand for a late change.
+//! Records where a replay has put the values of its late change.
 //!
 //! A replay gives its values new ids, but later late changes still name the old ones. Another server may replay those,
-//! or the same server after a crash. So each replay stores a [`ReplayLink`] in the document: from the actor and sequence
-//! number of the late change, its name, to the range of its own ids. A change writes one value into a field or element,
-//! so the range identifies each value.
+//! or the same server after a crash. So each replay stores a *link* in the document, a [`ReplayLink`]. It maps the late
+//! change to the range of the replay's operation ids. The late change's actor and sequence number serve as its name.
 //!
-//! A creation has a second link, to the root of the life that it has begun or joined.
+//! For example, a late change has set `x` and `y`, and its replay has the operations 40 to 43. The next late change
+//! overwrites that `x`. Its replay looks into the field `x` for a value with an id in that range. There is at most one,
+//! because a change writes only one value into a field or element.
 //!
-//! Earlier releases refuse a note with a new field. A link therefore has the form of a derived idempotency key, which
-//! they store, and keep in their snapshots:
+//! The replay of a creation has a second link, to the top-level map that it has written into. That is a new one, or
+//! that of a concurrent creation.
 //!
-//! ```text
-//! hash of the original's name (4) | hash of the replay's author (2) | first counter (4) | further counters (2)
-//! ```
+//! # Format
 //!
-//! The hashes can be short. A false match matters only for an equal value in the same place, with a counter in range.
+//! Releases from 0.1.1 on parse notes, and refuse one with a new field. So a link is stored as 12 bytes among the key
+//! hashes of the replay record. Those releases remember it like the hash of an idempotency key, and keep it in their
+//! snapshots.
+//!
+//! | Bytes | Content |
+//! |---|---|
+//! | 4 | a hash of the late change's name |
+//! | 2 | a hash of the replay's actor |
+//! | 4 | the number of the first operation in the range |
+//! | 2 | how many further operations the range has |
+//!
+//! The hashes can be short. A false match matters only for an equal value in the same place, with its number in the
+//! range.
 
 use std::ops::RangeInclusive;
 
@@ -58,11 +69,11 @@ impl Original {
             return None;
         }
 
-        // A document remembers for ever which actors it covers. A write with a base therefore covers none.
+        // A document remembers for ever the actors in replay records. A write with a base therefore records none.
         let recorded = record.first_original();
         let name = recorded.unwrap_or_else(|| branch_name(request));
 
-        // A change that only records keys or coverage has no link to its own operations.
+        // A change that only records keys or progress has no link to its own operations.
         let is_replay = (recorded.is_some() && note.receipt.is_some()) || has_link_to(note, first);
         is_replay.then_some(Self { name, request })
     }

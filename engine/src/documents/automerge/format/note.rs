@@ -1,15 +1,18 @@
 //! The note in which a change records what its author meant.
 //!
-//! Automerge has no move, and no way to say "this is a new document". Earlier releases would quarantine an operation
-//! that they do not know, and must keep reading the right value. So a change holds ordinary operations, which give an
+//! Automerge has no move, and no way to say "this is a new document". Release 0.1.0 would quarantine an operation that
+//! it does not know, and must keep reading the right value. So a change holds ordinary operations, which give an
 //! Automerge reader the new value, and a note that says what each of them means where that differs.
 //!
 //! For example, moving `x` to the end of `[x, y]` writes this:
 //!
 //! | Operation, as the plain tree applies it | The note | Effect in the merged tree |
 //! |---|---|---|
-//! | insert `x` after `y` | the roles `Copy` and `Move` | The original `x` gets a new position. |
+//! | insert `x` after `y` | the roles `Copy` and `Move` | The stored `x` gets a new position. |
 //! | delete the first `x` | `ignores_preds` | None. |
+//!
+//! `Copy` says that the inserted value only stands in for `x` in the plain tree. `ignores_preds` says that the delete
+//! removes nothing from the merged tree. [`OpRole`] lists all roles.
 //!
 //! The note is a string that the last but one operation sets in the scratch field, and that the last one deletes.
 
@@ -53,7 +56,7 @@ pub(crate) struct Note {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum OpRole {
     /// The merged tree stores the value at this target. For example, the operation writes into the copy of a moved
-    /// object, and this target lies in the original.
+    /// object, and this target lies in the moved object itself.
     Put(Target),
     /// The value exists only in the plain tree, where it stands for these merged values, the winner first.
     Copy(Vec<Id>),
@@ -69,7 +72,8 @@ pub(crate) enum OpRole {
     Follows(u32),
     /// The inserted element has this identity.
     Identity(Digest),
-    /// The value is only listed as the loser of a conflict. This preserves a conflict that an earlier release found.
+    /// The value never shows, and is only a rival. This preserves a conflict that release 0.1.0 has found, or that a
+    /// merge of a late change would have had.
     Loses,
 }
 
@@ -127,7 +131,7 @@ impl Note {
         self.receipt.is_some() && self.roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_)))
     }
 
-    /// Whether the change writes a value that reads only list as a conflict.
+    /// Whether the change writes a value that is only a rival.
     pub(crate) fn writes_rivals(&self) -> bool {
         self.roles.iter().any(|(_, role)| *role == OpRole::Loses)
     }
@@ -175,7 +179,7 @@ impl OpRole {
     }
 }
 
-/// Encodes a value as text, which is all that earlier releases accept. Compression removes the repeated authors of ids.
+/// Encodes a value as text, which is all that release 0.1.0 accepts. Compression removes the repeated authors of ids.
 pub(crate) fn pack(value: &impl Serialize) -> String {
     let bytes = postcard::to_vec(value).expect("the types have no maps of unknown length");
     BASE64_NOPAD.encode(&lz4_flex::block::compress_prepend_size(&bytes))

@@ -4,11 +4,15 @@
 //! that lacks it writes a second attempt, and the merge must count the two as one:
 //!
 //! - A JSON Patch derives the identity of a new array element from the receipt, so both insert the same element.
-//! - Of two concurrent increments, the one with the greater id is the duplicate. It adds nothing if both went to one
-//!   counter. For example, A and B each add 5 to 10 under one key, and the merged value is 15.
+//! - Of two concurrent increments, the one with the greater operation id is the duplicate. It adds nothing if both went
+//!   to one counter, or to counters that unite. For example, A and B each add 5 to 10 under one key, and the merged
+//!   value is 15. Counters that do not unite each keep their increment, because no total then has it twice.
 //!
-//! Replays use receipts too. If a late change had no idempotency key, its replay derives one from the change's actor
-//! and sequence number.
+//! A request without an idempotency key has no receipt, so its retry is a new request.
+//!
+//! Every replay names its request by these two hashes too: as the receipt of its note, or in its replay record, as
+//! `replay::receipts` decides. Either way it is an attempt of that request. If a late change had no idempotency key,
+//! its replay derives one from the change's actor and sequence number.
 
 use std::collections::BTreeMap;
 
@@ -164,7 +168,7 @@ impl Receipts {
     /// Records an attempt. `has_seen` tells whether its author knew an operation.
     ///
     /// Returns a pair for each concurrent increment of the same request: the duplicate, and the counter of the
-    /// original.
+    /// increment that counts.
     pub(crate) fn record(
         &mut self,
         receipt: &Receipt,

@@ -1,8 +1,8 @@
 //! Preserves counters across moves.
 //!
-//! A move deletes an object and reinserts it from JSON, where counters are plain numbers. So the writer first
-//! notes the JSON text of each object that has counters. If `{"hits":3}` had the counter `hits`, then any object that
-//! it inserts with exactly that text gets a counter there too.
+//! A move deletes an object and reinserts it from JSON, where counters are plain numbers. So the writer first remembers
+//! the JSON text of each object that has counters. If `{"hits":3}` had the counter `hits`, then any object that it
+//! inserts with exactly that text gets a counter there too.
 //!
 //! This must stay exactly what [release 0.1.0](super) did, or stored documents would change their values.
 

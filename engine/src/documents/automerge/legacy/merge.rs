@@ -11,8 +11,8 @@
 //!
 //! For example, A and B each append `"x"` to `[]`, and Automerge reads `["x", "x"]`. Then [`merge()`]:
 //!
-//! 1. orders the changes after the common base, and finds both insertions in one class;
-//! 2. applies those changes to the base again without the insertion with the higher id, which gives `["x"]`;
+//! 1. orders the changes after their common ancestors, and finds both insertions in one class;
+//! 2. applies those changes to those ancestors again without the insertion with the higher id, which gives `["x"]`;
 //! 3. carries concurrent writes from the old place of each moved element to its new place.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,13 +1,21 @@
 //! Decides which concurrent values of a field or element unite, and which of them win.
 //!
-//! The live values form groups, by their [`Kinship`], and each group reads as one value. The group with the greatest id
-//! wins, and the others are its rivals.
+//! These values unite, because they have the same [`Kinship`]:
+//!
+//! - all objects in one field;
+//! - arrays that were created with equal contents, and likewise objects in one array element;
+//! - numbers that started at the same integer, if one of them is a counter.
+//!
+//! Values that unite form a group, and any other value is a group by itself. Each value has the id of the operation
+//! that wrote it, and ids compare by their number and then by their actor. The group with the greatest id among its
+//! values wins, and the others are its rivals.
 //!
 //! For example, three servers concurrently set a field to `7`, `{"a": 1}` and `{"b": 2}`, with ascending ids. The
 //! objects unite and win as `{"a": 1, "b": 2}`, and `7` is a rival.
 //!
 //! A counter is a number that was incremented. It starts at the integer that was set before, and has no start if its
-//! first increment found the field missing.
+//! first increment found the field missing. Such a counter unites with another counter of that field, or else with a
+//! zero.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,7 +111,7 @@ fn kinships_of(tree: TreeRef<'_>, live: &[Serial]) -> Vec<Kinship> {
         (Literal::Map, is_legacy) if is_legacy || !tree.is_position(tree.slot_of(value)) => Kinship::Map,
         (Literal::Map | Literal::List, _) => tree.shape(value).map_or(Kinship::Alone(value), Kinship::Shape),
         (Literal::Integer(start), _) if counter_starts.contains(&start) => Kinship::Start(start),
-        // A legacy counter stays alone, because earlier releases did not record a counter's start.
+        // A legacy counter stays alone, because release 0.1.0 did not record a counter's start.
         (Literal::Counter(_), false) => Kinship::NoStart,
         (_, _) => Kinship::Alone(value),
     };

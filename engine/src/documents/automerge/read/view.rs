@@ -136,8 +136,8 @@ impl<'a> ViewReader<'a> {
         let mut groups = groups(tree, &tree.live_descending(slots)).into_iter();
         let mut item = self.stored_item(groups.next()?);
 
-        let losers = groups.map(|group| self.rival(&group, tree.id(group[0]), None));
-        for rival in losers.chain(self.stranded(slots)) {
+        let lost = groups.map(|group| self.rival(&group, tree.id(group[0]), None));
+        for rival in lost.chain(self.stranded(slots)) {
             let was_equal = rival.item.as_stored().reads_like(&item.as_stored());
             item.rivals.push(Rival { was_equal, ..rival });
         }

@@ -1,8 +1,8 @@
 //! Finds the duplicates that a retry has inserted under other identities.
 //!
 //! A PUT derives the identity of a new element from its left neighbour. So if a client sends one PUT to two servers
-//! with different arrays, equal elements can get different identities. The replay then adopts the cluster's element as
-//! the counterpart of the late one, instead of inserting a second.
+//! with different arrays, equal elements can get different identities. The replay then inserts no second element. It
+//! *adopts* the cluster's: it uses that wherever a late change names its own.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

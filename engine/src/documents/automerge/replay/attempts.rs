@@ -1,4 +1,7 @@
-//! Decides which effects of a late change the document already has from other attempts of a request.
+//! Decides which writes of a late change the document already has from other attempts of a request.
+//!
+//! A field needs no decision: the replay sets it again, and equal values are no conflict. An increment is left out if
+//! the present document has the request's receipt. An array element takes more care:
 //!
 //! | The other attempt | What shows that it has inserted an element |
 //! |---|---|
@@ -6,8 +9,12 @@
 //! | is only in the present document | The document has the request's receipt. |
 //! | belongs to a [later PUT](super::retried_puts) | The array has an equal element that the old log does not know. |
 //!
-//! The replay then leaves its own element out. It does not insert both and remove one: a concurrent replay or
-//! correction could remove the other. [`OtherAttempts::overtaking_duplicate`] is the one exception.
+//! If another attempt has inserted the element, the replay leaves its own out. It does not insert both and remove one:
+//! a concurrent replay or correction could remove the other.
+//!
+//! The replay removes an element of another attempt in only one case, [`OtherAttempts::overtaking_duplicate`]. A client
+//! has retried a JSON Patch and a later PUT, and the PUT has arrived first, so both have inserted the element. The
+//! replay removes that of the PUT.
 
 use super::adopted::Candidates;
 use super::counterparts::Counterparts;
@@ -73,7 +80,7 @@ impl<'a> OtherAttempts<'a> {
     }
 
     /// If the retry of a later PUT has overtaken that of this JSON Patch, each has inserted the element. Returns the
-    /// values of the PUT's copy, unless a client has edited it.
+    /// values of the PUT's element, unless a client has edited it.
     ///
     /// A [correction](crate::documents::automerge::corrections) also prefers the element of a JSON Patch, so it cannot
     /// remove the one that remains.
@@ -127,7 +134,7 @@ impl<'a> OtherAttempts<'a> {
         let own = found.containers(list);
         let slots = found.slots(old.slot_of(list));
 
-        // The element may be in the copy of a removed array, which has no identities.
+        // The element may be in a removed array that was written again as a rival, which has no identities.
         if present.stranded_values(&slots).next().is_some() {
             return false;
         }

@@ -1,7 +1,7 @@
 //! Writes an edit of an earlier version, as the replay of a change that its client could have made.
 //!
-//! A client that has edited version V holds, in effect, a *branch* of the history. The server makes the client's change
-//! on a copy of V, and replays that branch change on the present document:
+//! A client that has edited version V holds, in effect, a *branch* of the history. The server builds V, makes the
+//! client's change on it, and replays that branch change on the present document:
 //!
 //! ```text
 //! the log:     V --- x --- replay of a --- y --- replay of b
@@ -9,9 +9,9 @@
 //! the branch:    a --- b
 //! ```
 //!
-//! A branch change never enters the log, because stability rounds rely on members not building on old versions. But
-//! the client's next edit, `b`, builds on `a` and not on `x`. So the replay of `a` carries `a` as text, and every
-//! server that holds the replay can rebuild the branch.
+//! A branch change never enters the log, because stability rounds rely on members not building on old versions. But the
+//! client's next edit, `b`, builds on `a` and not on `x`. So the replay of `a` carries the encoded `a` in a string, and
+//! every server that holds the replay can rebuild the branch.
 //!
 //! The actor of a branch change derives from its request. Two attempts of one request thus replay the same change, and
 //! a [correction](crate::documents::automerge::corrections) makes them count once.
@@ -149,7 +149,7 @@ impl ClientVersion {
         let actor = Actor(author.to_vec().into());
         let by = Signature::new(&actor, Wall(0));
 
-        // No earlier release reads a branch, so it needs no copies for the plain tree. A creation has none anyway.
+        // Release 0.1.0 reads no branch, so it needs no copies for the plain tree. A creation has none anyway.
         let style = if is_deleted { Style::Exact } else { Style::MergedOnly };
         let Some(last) = self.document.apply_to_branch(by, request.edit, receipt, is_deleted, style)? else {
             return Ok(None);

@@ -5,11 +5,11 @@
 //!
 //! 1. the value with its id, or else
 //! 2. the value that a replay of its change has written, as a [link](links) shows, or else
-//! 3. an equal value, if its change has reached the document without a link. A client's retry does that, and so does
-//!    the replay of an earlier release.
+//! 3. an equal value, if its change has reached the document without a link. A client's retry does that, and so does a
+//!    replay by a release that wrote no links.
 //!
 //! The search finds only what every snapshot keeps. A change that names anything else would be invalid on a replica
-//! that has compacted the document.
+//! that has loaded the document from a snapshot or a base snapshot.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,7 +90,7 @@ impl Traces {
         Self { seen_attempts, ..Self::default() }
     }
 
-    /// Call for a change that an earlier replay has covered.
+    /// Call for a change that an earlier replay has recorded.
     pub(super) fn follow_links(&mut self, change: &LateChange, present: &DocumentState) {
         let links = links::find(&present.receipts, change.name());
 
@@ -174,7 +174,7 @@ impl<'a> Counterparts<'a> {
 
     /// Whether an old and a present top-level map come from one change.
     fn is_same_life(&self, root: Serial, shown: Serial) -> bool {
-        // A base of release 0.1.0 gives all that it holds one nameless life.
+        // A base snapshot of release 0.1.0 gives all that it holds one nameless life.
         let ids = [self.old.tree().id(root), self.tree().id(shown)];
         let may_be_in_snapshot = self.old.creation_of(root).is_none() && ids[0].counter >= ids[1].counter;
         ids[0] == ids[1] || (ids.contains(&Id::ROOT) && may_be_in_snapshot)
@@ -378,7 +378,7 @@ impl<'a> Counterparts<'a> {
         self.traces.seen_attempts.contains(self.tree().id(value))
     }
 
-    /// Whether the document shows a copy of an old value as a conflict.
+    /// Whether the document has an old value as a rival.
     pub(super) fn is_shown_as_rival(&self, value: Serial) -> bool {
         self.traces.as_rivals.contains(&value)
     }

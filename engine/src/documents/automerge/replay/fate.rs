@@ -1,7 +1,21 @@
-//! Decides what becomes of one late change.
+//! Decides what becomes of one late change: it is replayed, skipped, or listed for an operator.
 //!
-//! Most decisions depend on what has happened to the life that the change has edited, in the old log and in the present
-//! document.
+//! The first row that applies decides. A life is the time from one creation of the document to its delete.
+//!
+//! | The late change | [`Fate`] | Result |
+//! |---|---|---|
+//! | is in the present document itself | `Merged` | skipped |
+//! | is a client's delete of a life that the present document still shows | `Deletes` | see below |
+//! | is named by a replay record of the present document | `Replayed` | skipped; listed again if it was listed before |
+//! | holds no write of a client, or edits a life that has ended on both sides | `Void` | skipped |
+//! | was retried in the cluster, which has deleted the document since | `Void` | skipped |
+//! | edits a life that the cluster has purged, or has never received | `Unmergeable` | listed |
+//! | has another author, for which the [`Permit`] does not let this server write | `Awaited` | left to its author |
+//! | edits a deleted document, which the permit does not let it revive | `Unmergeable` | listed |
+//! | is any other | `Due` | replayed; listed if its replay exceeds one change |
+//!
+//! A late delete waits until all other late changes are done. It is repeated if it has seen every change of the
+//! cluster. Otherwise a concurrent edit wins, as in any merge, and the delete's author lists it.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +32,7 @@ use crate::sometimes;
 pub(super) enum Fate {
     /// The present document holds the change itself.
     Merged,
-    /// An earlier replay has covered it. If that has only listed it, the list may be gone with its disk.
+    /// An earlier replay has recorded it. If that has only listed it, the list may be gone with its disk.
     Replayed { may_be_listed: bool },
     /// A merge would show nothing of it.
     Void,
@@ -123,7 +137,7 @@ fn edited_roots(old: &OldLog, change: &LateChange) -> BTreeSet<Serial> {
 fn presence(root: Serial, change: &LateChange, found: &Counterparts<'_>, permit: &Permit) -> Presence {
     let Some(life) = found.old.life(root) else { return Presence::Gone };
 
-    // A base of release 0.1.0 does not name the creator, so any purged actor may be that.
+    // A base snapshot of release 0.1.0 does not name the creator, so any purged actor may be that.
     let is_purged =
         if life.root == Id::ROOT { !permit.purged.is_empty() } else { permit.purged.contains(&life.root.author) };
     let exists = found.present.exists();

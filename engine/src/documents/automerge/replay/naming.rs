@@ -1,4 +1,10 @@
 //! Records in a replay which late change and which request it stands for.
+//!
+//! The note gets the [three parts](super): the replay record, the receipt, and a link if the late change has added
+//! anything. [`receipts`](super::receipts) has decided where the receipt goes.
+//!
+//! The replay of a branch change names no actor in its replay record, because a document remembers those for ever. It
+//! carries the whole branch change instead.
 
 use super::old_log::LateChange;
 use crate::documents::automerge::write::Drafted;

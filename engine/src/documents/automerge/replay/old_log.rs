@@ -1,6 +1,8 @@
-//! The log of a returning server: its state with every overwritten value, and what each late change has done to it.
+//! Applies the old log of a returning server once more, to learn what each late change has done. The resulting state
+//! keeps every overwritten value.
 //!
-//! The effects are read from the merged tree, so they mean the same for the changes of all releases.
+//! What a change has added, overwritten and incremented is read from the merged tree, so it means the same for the
+//! changes of all releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -374,7 +376,7 @@ impl LateChange {
         self.added.len() + self.overwritten.len() + self.increments.len()
     }
 
-    /// How far a document covers the changes of its actor.
+    /// How far a document has merged or replayed the changes of its actor.
     pub(super) fn progress_in(&self, present: &DocumentState) -> Replayed {
         present.progress(&self.actor())
     }

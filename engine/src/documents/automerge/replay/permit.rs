@@ -1,4 +1,15 @@
-//! Says what a replaying server may write.
+//! Says whose late changes a server may replay, and whether they may override the cluster's writes.
+//!
+//! An old log can hold the changes of several authors, such as two servers that were partitioned together. A server
+//! replays its own changes, and the earlier ones on which they may build. For the rest, `replication::recovery` fills
+//! in a [`Permit`], by these rules:
+//!
+//! - A leaf writes only in the name of its user, so it replays no further changes of other authors.
+//! - A server that holds only the late changes of others does not bring a deleted document back for them.
+//! - A server replays the increments of others only if no member runs a release that would count them again.
+//! - In a system collection, the cluster's value or delete may be a revocation. So a late field loses its conflict, and
+//!   a late edit does not revive the document.
+//! - A late edit does not revive a document that would expire again at once.
 
 use std::collections::BTreeSet;
 

@@ -1,12 +1,22 @@
-//! Decides where a replay names its request, because that decides how its elements merge.
+//! Decides where in its note a replay stores the receipt of its request, because that decides how its elements merge.
 //!
-//! If a change has a receipt, all releases take an equal element with the same identity for another attempt of that
-//! request, and remove the two together. That suits an element that only one request can insert.
+//! | Place | If another change has inserted an equal element with the same identity |
+//! |---|---|
+//! | the field `receipt` | The two are duplicates: removing either removes both. |
+//! | the first key of the replay record | The two read as one, but a removal takes only what it has seen. |
 //!
-//! Other identities can be common to several requests. For example, A and B both PUT `[x]` over `[]`, and A then
-//! removes `x`. B's `x` must stay. So **no replay states a common identity beside a receipt**. It names its request as
-//! the first key of its record instead, and leaves a second replay to a
-//! [correction](crate::documents::automerge::corrections).
+//! The first is right for an element that only this request can insert, as with a JSON Patch, whose identities derive
+//! from the receipt. It is wrong if different requests can arrive at one identity, as PUTs do. For example, A and B
+//! receive different requests that PUT `[x]` over `[]`, and A then removes `x`. B's `x` must stay.
+//!
+//! So a replay uses the field `receipt` in three cases:
+//!
+//! - The late change increments a counter, because only that field makes two increments count once.
+//! - It has a receipt, and names the identities of its new elements, as a JSON Patch does.
+//! - It writes into no array element whose identity another request could produce.
+//!
+//! Otherwise it uses the replay record. It is then still an attempt of its request, and a
+//! [correction](crate::documents::automerge::corrections) removes what a retry or a second replay leaves behind.
 //!
 //! All servers must choose alike, or the merge would depend on which replay arrives first. The choice therefore rests
 //! on the late change alone.

@@ -1,4 +1,4 @@
-//! Finds the late PUTs and merge patches whose retries may have copied earlier late elements.
+//! Finds the late PUTs and merge patches whose retries may have inserted the elements of earlier late changes too.
 //!
 //! For example, a client appends `x` on a partitioned server, and then PUTs `[x, y]` there. It retries that PUT in the
 //! cluster, which inserts both elements. The replay of the append must not insert `x` again.

@@ -216,12 +216,12 @@ impl Slice<'_> {
         let renews = self.old.has_lasted(change);
         let by = ReplayWrite { wall: change.wall, editor: change.editor.as_ref(), renews, ..ReplayWrite::default() };
 
-        // Clients have read the document by the rules of an earlier release. An ordinary edit preserves that value.
+        // Clients have read the document by the rules of release 0.1.0. An ordinary edit preserves that value.
         if self.destination.document()?.legacy_value.is_some() {
             self.write(ReplayWrite { record: Some(&ReplayRecord::default()), ..by });
         }
 
-        // A creation covers the deleted lives before it at once. If another server replays one of them concurrently, a
+        // A creation records the deleted lives before it at once. If another server replays one of them concurrently, a
         // correction can then tell that it has ended. An actor with an awaited change may have written into another
         // life.
         let mut record = self.replay_record_of(change);
@@ -243,7 +243,7 @@ impl Slice<'_> {
         planted!(self.permit.faults, ReplayUnrecorded, drafted.forget_replay_record());
 
         if !self.write(ReplayWrite { plan: Some(&Plan::from_draft(drafted)), ..by }) {
-            // Its record or its copies have made the change too large.
+            // Its replay record or its rivals have made the change too large.
             self.list(change, fields::written_by(self.old, change));
             return Some(());
         }
@@ -261,7 +261,7 @@ impl Slice<'_> {
 
     /// Ends the slice with a change that alters no value, if one of three things needs it:
     ///
-    /// - Some late changes have got no replay, and causal tokens wait for their record.
+    /// - Some late changes have got no replay, and causal tokens wait until they are recorded.
     /// - Plain Automerge, and so release 0.1.0, would read another value.
     /// - The replays have the times of their originals, and have moved `modified` back.
     fn close(&mut self, has_written: bool) -> Option<()> {
@@ -323,7 +323,8 @@ impl Slice<'_> {
     fn list(&mut self, change: &LateChange, fields: BTreeSet<String>) {
         self.cursor.outcome.listed.extend(fields);
 
-        // The mark makes another copy of the change list it too, although later replays cover its sequence number.
+        // The mark makes another server with this change list it too, although later replays record higher sequence
+        // numbers.
         let progress = if self.is_own(change) { self.replay_record_of(change).changes } else { Vec::new() };
         let mark = (change.actor(), Replayed { conflicts: change.seq(), ..Replayed::default() });
         if self.is_own(change) || self.permit.writes_for_others {
@@ -341,7 +342,7 @@ impl Slice<'_> {
         }
     }
 
-    /// The record that covers a change. If that is itself a replay, it covers its originals too.
+    /// The replay record that names a change. If that is itself a replay, it names its originals too.
     fn replay_record_of(&self, change: &LateChange) -> ReplayRecord {
         let has_counted_all = self.is_own(change)
             || (self.permit.counts_for_others && !self.cursor.outcome.awaited.contains_key(&change.actor()));

@@ -1,12 +1,11 @@
-//! Turns the effects of one late change into operations on the present document, by the table of the
-//! [replay](super).
+//! Turns the writes of one late change into operations on the present document, by the table of the [replay](super).
 //!
 //! A `Serial` names a value or position of the old log, unless it comes from `found`, the search for
 //! [counterparts](super::counterparts). An `Id` always belongs to the present document.
 //!
-//! In a merge, a write into a removed value would be stranded, and reads would list that value as a conflict. A replay
-//! is concurrent with nothing, so it writes a copy of the value [as a loser](Draft::put_rival), which reads list in the
-//! same way.
+//! In a merge, a write into a removed value would be stranded, which makes that value a rival. A replay has seen every
+//! change that its server holds, the removal included, so it cannot be stranded. It writes the value again [as a
+//! rival](Draft::put_rival) instead, and a read reports the same conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +36,7 @@ pub(super) struct Translation<'a> {
     containers: BTreeMap<Serial, Id>,
     /// The list and the id of each position that this change has placed.
     positions: BTreeMap<Serial, (Id, Id)>,
-    /// The old values that this change writes as losers.
+    /// The old values that this change writes as rivals.
     as_rivals: BTreeSet<Serial>,
     /// See [`Translation::with_previous`].
     previous: Option<&'a DocumentState>,
@@ -65,7 +64,7 @@ impl<'a> Translation<'a> {
         }
     }
 
-    /// A [branch](super::branch) grows between its replays. This is its state at the last one, whose copies of removed
+    /// A [branch](super::branch) grows between its replays. This is its state at the last one, whose rivals for removed
     /// values the change may outdate.
     pub(super) fn with_previous(self, previous: Option<&'a DocumentState>) -> Self {
         Self { previous, ..self }
@@ -78,7 +77,7 @@ impl<'a> Translation<'a> {
         }
     }
 
-    /// Returns the operations, and the old values that they write as losers.
+    /// Returns the operations, and the old values that they write as rivals.
     pub(super) fn run(mut self) -> (Drafted, BTreeSet<Serial>) {
         let change = self.change;
         if let Some(root) = change.created {
@@ -338,7 +337,7 @@ impl<'a> Translation<'a> {
         self.found.has_arrived_unlinked(counter) && live.iter().any(|other| self.present.is_counter(*other))
     }
 
-    /// Shows the outermost removed value around a stranded write as a conflict. The copy has all late edits of that
+    /// Shows the outermost removed value around a stranded write as a conflict. That rival has all late edits of that
     /// value, so one suffices.
     fn strand(&mut self, write: Serial) {
         // A late recreation that has seen the write discards it anyway.
@@ -360,7 +359,7 @@ impl<'a> Translation<'a> {
         let mut listed: Vec<Serial> = self.present.stranded_values(&slots).collect();
         listed.retain(|value| !self.draft.overwrites(*value));
         for value in self.found.old.state().view_reader().as_conflict(&[removed]) {
-            // Another server may have replayed an earlier edit of this value, and so have written the copy.
+            // Another server may have replayed an earlier edit of this value, and so have written the rival.
             if listed.iter().any(|listed| Shown::new(self.present, &[*listed]).equals(&value, Equality::Value)) {
                 continue;
             }
@@ -382,7 +381,7 @@ impl<'a> Translation<'a> {
         around.take_while(|container| self.found.containers(*container).is_empty()).last().unwrap_or(value)
     }
 
-    /// A removal or a move causes no conflict, but it changes the copy that an earlier edit of the branch has left.
+    /// A removal or a move causes no conflict, but it changes the rival that an earlier edit of the branch has left.
     fn renew_rival_around(&mut self, value: Serial) {
         if self.previous.is_none() {
             return;
@@ -394,7 +393,8 @@ impl<'a> Translation<'a> {
         }
     }
 
-    /// Returns whether the branch had a copy of this removed value. Its client has seen all that the copy holds.
+    /// Returns whether the branch had written this removed value as a rival. Its client has read all that the rival
+    /// holds.
     fn remove_previous_rival(&mut self, removed: Serial) -> bool {
         let Some(previous) = self.previous else { return false };
         let Some(earlier) = previous.trees.merged().find(self.old.id(removed)) else { return false };
@@ -413,7 +413,7 @@ impl<'a> Translation<'a> {
         !rivals.is_empty()
     }
 
-    /// Where a loser of an old field or element goes, and the present slots that can hold such losers.
+    /// Where a rival of an old field or element goes, and the present slots that can hold such rivals.
     fn place_of_rival(&mut self, slot: Serial) -> (Target, Serials) {
         let parent = self.old.container(slot);
         let mut containers = self.found.containers(parent);

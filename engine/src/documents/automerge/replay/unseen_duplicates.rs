@@ -1,9 +1,10 @@
-//! Finds the duplicates that a replayed removal must remove although its client has not seen them.
+//! Finds the duplicates that a replayed removal must remove although its client has never read them.
 //!
 //! Suppose that A and B each insert `x` for one retried request. A client has read only A's `x`, and removes it. If
 //! that removal is concurrent with B's `x`, a [correction](corrections) removes the duplicate too. But the replay of a
-//! late change or of a [branch](super::branch) has seen both values, so a correction would take the remaining one for
-//! the client's choice. The replay therefore removes the duplicate itself.
+//! late change or of a [branch](super::branch) is a new change, with both insertions among its ancestors. A correction
+//! would conclude that the client has read both, and has chosen to keep one. The replay therefore removes the duplicate
+//! itself.
 //!
 //! | Both attempts are | What finds the duplicate |
 //! |---|---|
@@ -38,7 +39,7 @@ impl KnownDuplicates {
     }
 
     /// Searches the merge of a client's version, without its branch, and the changes that it lacks. The present
-    /// document does not suffice, because its snapshot may cover both attempts.
+    /// document does not suffice, because its snapshot may replace both attempts.
     pub(super) fn search_log(&mut self, version: &mut AutomergeDocument, unseen: &[Bytes]) {
         if !has_second_attempt(version.built.state(), unseen) {
             return;

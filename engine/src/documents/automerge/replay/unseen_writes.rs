@@ -48,7 +48,7 @@ impl<'s, 'a> UnseenWrites<'s, 'a> {
     fn has_seen(&self, value: Serial) -> bool {
         let old = self.found.old.tree();
         let Some(original) = self.original(value) else {
-            // If the old log has had the value, its base has dropped it as overwritten.
+            // If the old log has had the value, its base snapshot has dropped it as overwritten.
             let Id { author, counter } = self.found.tree().id(value);
             return self.found.old.state().history.applied_prefix(&author).last_op >= counter;
         };
@@ -59,7 +59,7 @@ impl<'s, 'a> UnseenWrites<'s, 'a> {
             || self.found.old.is_seen_by_recreation(old.id(original))
     }
 
-    /// A base keeps only the sum of a counter's increments, so this compares totals.
+    /// A base snapshot keeps only the sum of a counter's increments, so this compares totals.
     fn has_unseen_increments(&mut self, counter: Serial) -> bool {
         let old = self.found.old.tree();
         let tree = self.found.tree();

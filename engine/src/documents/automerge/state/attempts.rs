@@ -65,15 +65,15 @@ pub(crate) struct Attempt {
     /// The author and sequence number of the late change that it replays, with the same identity for each element.
     original: Option<(Author, u64)>,
     /// Whether the server derived the insertions by comparing the client's array with its own, as for a PUT. They may
-    /// then be copies of elements that it had not received yet.
+    /// then be duplicates of elements that it had not received yet.
     pub(crate) is_diff: bool,
 }
 
-/// Orders duplicated values so that an original comes before its copies. The lowest stays. Fields compare in this
-/// order.
+/// Orders duplicated values so that the first comes before those that a PUT has added again. The lowest stays. Fields
+/// compare in this order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Precedence {
-    /// The time of the PUT that may have copied the value, if any. A later PUT is more likely to have done so.
+    /// The time of the PUT that may have added the value again, if any. A later PUT is more likely to have done so.
     put_at: Option<Wall>,
     /// Of two attempts of one request, the one with fewer insertions ran on the server that held more of the array.
     insertions: usize,

@@ -2,9 +2,9 @@
 //!
 //! [`DocumentState::apply`] takes five steps:
 //!
-//! 1. It computes the change's [`Stamp`], which says what the author had seen, and adds it to the history.
+//! 1. It computes the change's [`Stamp`], which says what the author had seen, and remembers it.
 //! 2. It applies the operations to both trees.
-//! 3. It notes where the plain tree may have drifted, so that the next writer makes it read like the merged one.
+//! 3. It records where the plain tree may have drifted, so that the next writer makes it read like the merged one.
 //! 4. It records what a server may have to correct: concurrent attempts of one request, and silent changes.
 //! 5. It remembers the receipt of the client's request, so that a retry does not count twice.
 
@@ -51,7 +51,7 @@ pub(crate) struct DocumentState {
     /// The concurrent replays of one late change.
     #[serde(skip)]
     pub(crate) replays: ConcurrentReplays,
-    /// The state began at a base of an earlier release, which drops notes. Later notes may name what it lacks.
+    /// The state began at a base snapshot of release 0.1.0, which drops notes. Later notes may name what it lacks.
     pub(super) may_lack_notes: bool,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct DocumentState {
 pub(crate) enum Rules {
     /// It has a note.
     Current,
-    /// An edit by an earlier release.
+    /// An edit by release 0.1.0.
     Legacy,
     /// Every release writes it alike: a first creation, an empty change or a delete.
     Either,
@@ -248,7 +248,7 @@ impl DocumentState {
         // A writer that leaves the plain tree alone has no operations, or ends by clearing the scratch field.
         let updates_plain = change.steps.last().is_some_and(|last| !last.is_in_scratch_field());
 
-        // After a base without notes, the author may have read another merged tree than this state does.
+        // After a base snapshot without notes, the author may have read another merged tree than this state does.
         updates_plain && !self.may_lack_notes
     }
 
@@ -398,7 +398,7 @@ fn stamp(history: &History, header: &ChangeHeader, note: Option<&Note>) -> Optio
         _ if is_first_creation => new_life(Id { counter: 0, author }),
         // The operation that sets the note names the new map.
         (Some(Note { recreates: true, .. }), _) => new_life(Id { counter: last_op + 1 - narrow(note::OPS), author }),
-        // An earlier release reads deleted lives as part of the document, and builds on their values.
+        // Release 0.1.0 reads deleted lives as part of the document, and builds on their values.
         (_, Rules::Legacy) => all_lives(&parents),
         (_, Rules::Current | Rules::Either) => lives_left(&parents),
     };

@@ -1,7 +1,7 @@
 //! The state at a snapshot, in the layout that it has in memory.
 //!
 //! Every release can read a [snapshot](super::snapshot), but decoding one costs far more than decoding this *image* of
-//! it. An image is a cache, and never leaves its server. Its checksum covers the snapshot, so it fits no other.
+//! it. An image is a cache, and never leaves its server. Its checksum includes the snapshot, so it fits no other.
 
 use bytes::Bytes;
 

@@ -28,7 +28,7 @@ pub(crate) struct ConcurrentReplays {
     pub(crate) creations: BTreeMap<Id, Id>,
     /// The replays of creations that have written into a concurrent life instead.
     pub(crate) joining_creations: Vec<Id>,
-    /// The first operation and the last counter of each correction that has written copies.
+    /// The first operation and the last counter of each correction that has written rivals.
     pub(crate) corrections: Vec<(Id, u32)>,
     /// How many searches may still find something.
     pub(crate) searches_due: u8,
@@ -46,7 +46,7 @@ pub(crate) struct ReplayedChange {
     pub(crate) incremented: Option<Id>,
 }
 
-/// For each sequence number of a late actor, the first replay whose record has reached it.
+/// For each sequence number of a late actor, the first replay whose replay record has reached it.
 #[derive(Clone, Debug, Default)]
 struct FirstReplays {
     fields: BTreeMap<u64, Id>,
@@ -63,7 +63,7 @@ impl ConcurrentReplays {
         let first = replay.first;
         self.by_operation.insert(first, replay);
 
-        // The record of a write with a base leaves out its own original.
+        // The replay record of a write with a base leaves out its own original.
         let (actor, seq) = replay.original;
         let original = [(actor, Replayed { fields: seq, increments: seq, conflicts: 0 })];
         let recorded = if record.changes.is_empty() { &original[..] } else { &record.changes };
@@ -90,7 +90,7 @@ impl ConcurrentReplays {
         self.joining_creations.push(first);
     }
 
-    /// Records a correction that has written copies.
+    /// Records a correction that has written rivals.
     pub(super) fn handle_correction(&mut self, first: Id, last_op: u32) {
         self.corrections.push((first, last_op));
     }
@@ -124,7 +124,7 @@ impl ConcurrentReplays {
         self.duplicated.iter().filter_map(|first| self.replay_with(*first))
     }
 
-    /// For an operation of a replay: whether `has_seen` selects another author's replay that covers the same late
+    /// For an operation of a replay: whether `has_seen` selects another author's replay that records the same late
     /// change.
     pub(crate) fn is_known_by_other_replay(&self, id: Id, has_seen: impl Fn(Id) -> bool) -> bool {
         let Some(replay) = self.replay_with(id) else { return false };

@@ -5,7 +5,7 @@
 //!
 //! - a correction, which removes what two attempts of a request have written twice;
 //! - a replay that has no operations, and only records that it has happened;
-//! - a change that only records an idempotency key;
+//! - a key record, which holds only a request's receipt;
 //! - an attempt of a write with a base, if the delete has seen another attempt.
 //!
 //! If only such changes keep the document alive, a server deletes it again, with a
@@ -18,7 +18,7 @@ use super::replays::ConcurrentReplays;
 use crate::documents::automerge::format::{Author, Id};
 use crate::documents::automerge::trees::{History, Stamp};
 
-/// Covers the changes since the snapshot, which include all that are concurrent with a head.
+/// Considers the changes since the snapshot, which include all that are concurrent with a head.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Revivals {
     /// The changes that must not revive the document, by author and sequence number.

@@ -1,4 +1,5 @@
-//! What one change shows without its document. An import or a catch-up then builds no history for a new document.
+//! What one change shows without its document. An import or a repair that brings many new documents then builds no
+//! state for them.
 
 use bytes::Bytes;
 

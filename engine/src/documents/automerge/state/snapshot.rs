@@ -3,8 +3,8 @@
 //!
 //! # Format
 //!
-//! A snapshot is a chain of Automerge changes that rebuild the plain tree, so earlier releases can load it as a base.
-//! The last change is empty, and its message holds the [`ExtraState`], which includes the merged tree.
+//! A snapshot is a chain of Automerge changes that rebuild the plain tree, so release 0.1.0 can load it as a base
+//! snapshot. The last change is empty, and its message holds the [`ExtraState`], which includes the merged tree.
 
 mod pruned;
 mod pruning;
@@ -44,7 +44,7 @@ struct ExtraState {
     receipts: Receipts,
     /// The late edits that the document has replayed, by their author.
     replayed: BTreeMap<Author, Replayed>,
-    /// The state began at a base of an earlier release, which drops the notes that say what authors meant.
+    /// The state began at a base snapshot of release 0.1.0, which drops the notes that say what authors meant.
     may_lack_notes: bool,
 }
 
@@ -153,10 +153,10 @@ pub(crate) fn has_notes(bytes: &[u8]) -> bool {
     chunks(bytes).last().flatten().and_then(packed_extra_state).is_some()
 }
 
-/// Loads a snapshot of an earlier release, which holds only the plain tree.
+/// Loads a snapshot of release 0.1.0, which holds only the plain tree.
 ///
 /// It has no clocks, so each operation counts as having seen all others. That hides no conflict: reads never show a
-/// write inside a removed value if an earlier release has made both the write and the removal.
+/// write inside a removed value if release 0.1.0 has made both the write and the removal.
 fn from_earlier_release(genesis: ChangeHash, cut: &Cut, ops: Vec<Op>) -> Option<DocumentState> {
     let mut state =
         DocumentState { may_lack_notes: true, ..DocumentState::new(History::from_unstamped_cut(genesis, cut)?) };

@@ -86,8 +86,8 @@ impl TreePair {
         steps.len() == submitted
     }
 
-    /// Applies the operations that the plain tree has taken to the merged tree: by their note, or else as an edit of an
-    /// earlier release. Top-level fields go into `root`.
+    /// Applies the operations that the plain tree has taken to the merged tree: by their note, or else as an edit of
+    /// release 0.1.0. Top-level fields go into `root`.
     pub(crate) fn apply_merged(
         &mut self,
         change: &TreeSteps,

@@ -1,4 +1,5 @@
-//! Maps each copy in the plain tree to its origins: the merged values or the position that it stands for.
+//! Maps each copy in the plain tree to the merged values, or the position, that it stands for. The methods call those
+//! its origins.
 //!
 //! A writer makes a copy where Automerge would otherwise read another value than the merged tree, as after a move.
 

@@ -25,7 +25,7 @@ use crate::identity::ChangeHash;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct History {
     /// The stamp of each known change. A change before the cut needs none if every later change that depends on it also
-    /// depends on one of its descendants, whose stamp covers it.
+    /// depends on one of its descendants, whose stamp includes it.
     stamps: BTreeMap<ChangeHash, Option<Arc<Stamp>>>,
     authors: BTreeMap<Author, Authorship>,
     /// Authors by the index of their latest change.
@@ -71,7 +71,7 @@ pub(crate) struct Stamp {
     pub(crate) clock: VectorClock,
     /// The lives that the change starts, continues or ends, in ascending order of their roots.
     pub(crate) lives: Vec<Arc<Life>>,
-    /// Deleted lives whose values an earlier release still reads, because no change with a note has removed them.
+    /// Deleted lives whose values release 0.1.0 still reads, because no change with a note has removed them.
     pub(crate) lingering: Vec<Arc<Life>>,
     pub(crate) is_delete: bool,
 }
@@ -246,7 +246,7 @@ impl History {
 
     /// Whether the clock includes an applied operation.
     pub(crate) fn sees(&self, clock: &VectorClock, id: Id) -> bool {
-        // A snapshot of an earlier release holds operations whose author has no change.
+        // A snapshot of release 0.1.0 holds operations whose author has no change.
         !self.authors.contains_key(&id.author) || self.seen_prefix(clock, &id.author).last_op >= id.counter
     }
 
@@ -362,7 +362,7 @@ pub(crate) fn lives_left(stamps: &[Arc<Stamp>]) -> Vec<Arc<Life>> {
     ascending(stamps.iter().filter(|stamp| is_deleted || !stamp.is_delete).flat_map(|stamp| &stamp.lives))
 }
 
-/// The lives that an earlier release reads after these changes. It does not tell them apart.
+/// The lives that release 0.1.0 reads after these changes. It does not tell them apart.
 pub(crate) fn all_lives(stamps: &[Arc<Stamp>]) -> Vec<Arc<Life>> {
     ascending(stamps.iter().flat_map(|stamp| stamp.lives.iter().chain(&stamp.lingering)))
 }

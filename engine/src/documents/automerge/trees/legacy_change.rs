@@ -1,8 +1,9 @@
-//! Applies a legacy change, which has no note, to the merged tree.
+//! Applies a change without a note to the merged tree. That is a legacy change, or else one that any release may write
+//! without a note, such as a first creation.
 //!
 //! Such a change names the values of the plain tree, which can be [copies](super::copies). For example, the plain tree
-//! shows a moved element as a copy, while the merged tree keeps the original. If an earlier release then edits the
-//! copy, this module redirects the edit to the original. Without copies, both trees get the same operations.
+//! shows a moved element as a copy, while the merged tree keeps the element itself. If release 0.1.0 then edits the
+//! copy, this module redirects the edit to that element. Without copies, both trees get the same operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -134,8 +135,8 @@ impl LegacyChange<'_> {
     fn overwritten(&self, step: &TreeStep) -> Vec<Serial> {
         let mut values = self.origins(self.change.preds_of(step));
 
-        // A copied map lacks concurrent writes to its origins, so no predecessor names them. But an earlier release
-        // reads them as part of the copy. If the operation replaces the whole field, it replaces them too.
+        // A copied map lacks concurrent writes to its origins, so no predecessor names them. But release 0.1.0 reads
+        // them as part of the copy. If the operation replaces the whole field, it replaces them too.
         if let SlotKey::Field(name) = step.at.key
             && let Some(origin_maps) = self.copies.get(step.at.container)
         {

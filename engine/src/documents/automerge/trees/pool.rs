@@ -1,8 +1,8 @@
 //! The ids and texts of a document, which both of its [trees](super::tree) refer to by short numbers.
 //!
 //! An id takes 28 bytes, but the ids of one change are consecutive. So each operation gets a [`Serial`], a local
-//! number, in the order of arrival, and the pool stores only where each run of ids begins. If A's operations 1 to 3
-//! arrive before B's 1 and 2, they have the serials 1 to 5, in two runs. Serials differ between servers, and never
+//! number, in the order of arrival, and the pool stores only where each range of ids begins. If A's operations 1 to 3
+//! arrive before B's 1 and 2, they have the serials 1 to 5, in two ranges. Serials differ between servers, and never
 //! decide a merge.
 
 use std::cmp::Ordering;

@@ -1,4 +1,4 @@
-//! Names the roots of the merged tree: the top-level map of each life that reads use.
+//! Names the top-level maps of the merged tree that a read needs. Each life has one, which Automerge calls the root.
 
 use std::sync::Arc;
 

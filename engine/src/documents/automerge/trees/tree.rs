@@ -3,7 +3,8 @@
 //! Its terms are those of the [layer](super).
 //!
 //! A list is a tree of positions (RGA): each follows the position that its author saw before it, and of two that follow
-//! the same one, the greater id comes first. Markers follow Kleppmann, "Moving Elements in List CRDTs", 2020.
+//! the same one, the one with the greater operation id comes first. Markers follow Kleppmann, "Moving Elements in List
+//! CRDTs", 2020.
 //!
 //! All mutations commute, and each costs a few lookups, apart from covering.
 //!
@@ -16,7 +17,7 @@
 //! | create the list `[a]` in one field | that the lists were written with equal shapes |
 //! | turn `[a]` into `[a, b]` | two positions with one identity |
 //! | insert an element for one retried request | one identity too, and the values inside as duplicates |
-//! | increment different counters for one retried request | one increment as a duplicate of the other |
+//! | increment different counters for one retried request | one as a duplicate, ignored if the counters unite |
 //!
 //! # Storage
 //!
@@ -542,7 +543,7 @@ impl Tree {
         &self.touched
     }
 
-    /// No read of these top-level maps shows more than this. It includes the losers of conflicts.
+    /// No read of these top-level maps shows more than this. It includes the rivals.
     pub(crate) fn size_max(&self, roots: &[Serial]) -> Size {
         let mut total = Size::default();
         for index in roots.iter().filter_map(|root| self.sizes.binary_search_by_key(root, |(root, _)| *root).ok()) {

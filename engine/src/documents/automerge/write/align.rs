@@ -1,8 +1,9 @@
 //! Decides which old element each element of a new array is.
 //!
-//! Two elements are the same if they have the same unique identifier, or are equal. Myers' algorithm ("An O(ND)
-//! Difference Algorithm and Its Variations", 1986) finds the most that can stay where they are. Nothing is paired for
-//! being similar: a wrong guess would send a concurrent edit to another element.
+//! Two elements are the same if they are equal, or are objects with the same value in a field such as `id`, which no
+//! other element has. `element_identifier` chooses that field. Myers' algorithm ("An O(ND) Difference Algorithm and Its
+//! Variations", 1986) finds the most that can stay where they are. Nothing is paired for being similar: a wrong guess
+//! would send a concurrent edit to another element.
 //!
 //! For example, `[a, b, 1, c]` becomes `[c, a, b, 2]` in three steps:
 //!

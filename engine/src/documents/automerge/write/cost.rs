@@ -1,5 +1,5 @@
-//! Estimates whether an edit or a read is too slow for the engine's task. It counts nodes, which are fields and
-//! elements.
+//! Estimates whether an edit or a read is slow: it would hold up the engine's other work, and so needs a job on another
+//! thread. The measure is the number of fields and elements, which the code counts as `nodes`.
 
 use serde_json::Value;
 

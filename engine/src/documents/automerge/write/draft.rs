@@ -1,14 +1,16 @@
-//! Collects effects on the merged tree as the operations and the note of one change.
+//! Collects writes to the merged tree as the operations and the note of one change.
 //!
-//! An ordinary edit starts from a view. A replay or a correction cannot: it also writes beside winners, and into values
-//! that have lost. So it names its targets in the merged tree directly.
+//! A client's edit starts from a view. A replay, or the correction of one, cannot: it also sets a field without
+//! overwriting the value that is there, and writes into values that have lost. So it names its targets in the merged
+//! tree directly.
 //!
 //! If the plain tree has the same target, the operation goes there. Otherwise it goes into the scratch field, and a
 //! role in the note gives its meaning. The ordinary writer then brings the plain tree [up to
 //! date](Drafted::plain_update), once for many such changes.
 //!
-//! A drafted change has seen the whole document, so it cannot cause a conflict by being concurrent. Where it needs one,
-//! it writes a value with the role `Loses`, which reads only list as a rival. The methods call that a loser.
+//! A drafted change has seen every change that its server holds, so none of those can strand its writes. To leave the
+//! conflict that a merge would have had, it writes a value with the role `Loses`. Such a value never shows, and is only
+//! a rival.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -111,7 +113,7 @@ impl<'a> Draft<'a> {
         id
     }
 
-    /// Writes a value that reads only list as a conflict.
+    /// Writes a value that never shows, and is only a rival.
     pub(crate) fn put_rival(&mut self, target: Target, atom: Atom) -> Id {
         let id = self.push_scratch(atom, OpRole::Put(target));
         self.drafted.written.role(id, OpRole::Loses);
@@ -125,7 +127,8 @@ impl<'a> Draft<'a> {
         id
     }
 
-    /// Copies values that read as one, so that they remain a conflict after this change has removed them.
+    /// Writes values that read as one again as a rival, so that they remain a conflict after this change has removed
+    /// them.
     pub(crate) fn keep_as_rival(&mut self, group: &[Serial]) {
         let Some(first) = group.first() else { return };
         for value in self.state.view_reader().as_conflict(group) {

@@ -89,7 +89,7 @@ impl<'a> Editing<'a> {
     }
 
     /// Makes the view read as `value` with `conflicts`. Call it before `apply`, while reads of the document still
-    /// follow the merge rules of an earlier release: the edit must start from what the client has read.
+    /// follow the merge rules of release 0.1.0: the edit must start from what the client has read.
     ///
     /// This does not count as a change by the client.
     pub(crate) fn adopt(&mut self, root: &mut Object<'a>, value: &'a Map<String, Value>, conflicts: &'a [Conflict]) {
@@ -106,13 +106,13 @@ impl<'a> Editing<'a> {
             }
         }
 
-        // Add the conflicts that the view lacks, by writing the winner again with the losers as its rivals.
+        // Add the conflicts that the view lacks, by writing the winner again with the other values as its rivals.
         for conflict in conflicts.iter().filter(|conflict| lacks(&in_view, conflict)) {
             let Some(item) = pointer_tokens(&conflict.pointer).and_then(|path| find(root, &path)) else { continue };
             self.replace(item, Cow::Owned(item.value()));
-            for loser in conflict.values.iter().skip(1) {
-                let loser = self.new_item(Cow::Borrowed(&loser.value));
-                item.rivals.push(Rival { item: loser, written_by: Id::ROOT, removed_by: None, was_equal: false });
+            for rival in conflict.values.iter().skip(1) {
+                let rival = self.new_item(Cow::Borrowed(&rival.value));
+                item.rivals.push(Rival { item: rival, written_by: Id::ROOT, removed_by: None, was_equal: false });
             }
         }
         self.is_changed = false;

@@ -2,8 +2,8 @@
 //!
 //! There are two reasons to make a [`Plan`]:
 //!
-//! - A request is [too slow](super::cost) for the engine's task, so a job finds its operations, for a placeholder
-//!   author. If the document has changed in the meantime, it ignores the plan.
+//! - A request is [slow](super::cost), so a job finds its operations, for a placeholder author. If the document has
+//!   changed in the meantime, it ignores the plan.
 //! - A replay or a correction has [drafted](super::draft) its operations, and has no request to find them from.
 //!
 //! The engine passes the plan back to the document in the [`Signature`], with the other metadata of the change.

@@ -2,7 +2,11 @@
 //! document, and passes the view to the [`writer`].
 //!
 //! The operations must fit into one change. To show a move in the plain tree, they must also hold a copy of the moved
-//! value, so even a small request can exceed that. The caller then tries the next [`Style`].
+//! value, so even a small request can exceed that. The caller then tries the next [`Style`]:
+//!
+//! 1. `Exact` writes only the difference to the stored value.
+//! 2. `WholeArrays` replaces each changed array, which can take fewer operations than its difference.
+//! 3. `MergedOnly` writes the difference to the merged tree alone, and so needs no copies.
 
 use serde_json::Value;
 
@@ -22,7 +26,7 @@ use crate::faults::planted;
 /// The document for which a request is written.
 pub(crate) struct RequestWriter<'a> {
     pub(crate) state: &'a DocumentState,
-    /// What clients have read instead of the state, if the rules of an earlier release apply.
+    /// What clients have read instead of the state, if the rules of release 0.1.0 apply.
     pub(crate) legacy_value: Option<&'a LegacyValue>,
 }
 
@@ -44,7 +48,7 @@ pub(crate) enum Style {
     Exact,
     /// Replaces each changed array; see [`whole_arrays`].
     WholeArrays,
-    /// Omits the copies for the plain tree. It comes last, because earlier releases [miss](writer) such an edit.
+    /// Omits the copies for the plain tree. It comes last, because release 0.1.0 [misses](writer) such an edit.
     MergedOnly,
 }
 
@@ -103,7 +107,7 @@ impl RequestWriter<'_> {
         let state = self.state;
         let reader = state.view_reader();
 
-        // Concurrent changes of an earlier release read as that release merged them, which gives the legacy value. The
+        // Concurrent changes of release 0.1.0 read as that release merged them, which gives the legacy value. The
         // client has seen that value, so the edit starts from it.
         let start = || {
             let mut root = if recreates { reader.object(&[]) } else { state.view() };

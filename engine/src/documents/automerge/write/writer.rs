@@ -10,7 +10,10 @@
 //! the roles `Move` and `Copy`, and deletes the first plain `a`.
 //!
 //! If the copies do not fit into one change, the writer leaves the plain tree alone and puts the edit's values into the
-//! scratch field. Earlier releases then miss the edit until a later change has room for it.
+//! scratch field.
+//!
+//! That affects only the readers of the plain tree. A server of release 0.1.0 stores and forwards the change, but reads
+//! the value from before it, until a later change has room for the copies. Every later release reads the edit at once.
 
 mod array;
 mod drift;
@@ -219,8 +222,8 @@ impl ViewWriter<'_> {
             self.written.role(id, OpRole::Put(destination.merged.clone()));
         }
 
-        // The client has read this number under the merge rules of an earlier release, so the merged tree lacked it.
-        // The operation above has stored it. A second one increments it there, and sets the total in the plain tree.
+        // The client has read this number under the merge rules of release 0.1.0, so the merged tree lacked it. The
+        // operation above has stored it. A second one increments it there, and sets the total in the plain tree.
         if let Content::Incremented { by, .. } = item.content {
             let copy = self.written.next();
             let target = destination.plain.clone().map(|target| target.written_by(id));
@@ -234,7 +237,7 @@ impl ViewWriter<'_> {
         let rivals = std::mem::take(&mut item.rivals);
         self.write_contents(item, id, &Hosts::New(id), false);
 
-        // Only a conflict that an earlier release found gives a new value rivals.
+        // Only a conflict that release 0.1.0 found gives a new value rivals.
         for rival in rivals {
             let beside = Destination::new(destination.merged.clone().written_by(id), None);
             let id = self.written.next();
@@ -262,7 +265,7 @@ impl ViewWriter<'_> {
     /// reasons:
     ///
     /// - The plain winner does not read as the item.
-    /// - No remaining plain value stands for one of `merged_values`, so an earlier release could not overwrite it.
+    /// - No remaining plain value stands for one of `merged_values`, so release 0.1.0 could not overwrite it.
     fn reusable_hosts(
         &self,
         item: &Item<'_>,
@@ -287,7 +290,7 @@ impl ViewWriter<'_> {
             let origin = copies.origin(*value);
             let shows_item = item.stored.contains(&origin);
 
-            // Earlier releases unite all concurrent maps, so a map must be a host or be deleted. Any other loser stays
+            // Release 0.1.0 unites all concurrent maps, so a map must be a host or be deleted. Any other rival stays
             // only if it shows a rival.
             let unites = plain.literal(winner) == Literal::Map && plain.literal(*value) == Literal::Map;
             if *value == winner || unites && shows_item {

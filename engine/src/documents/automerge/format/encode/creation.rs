@@ -1,8 +1,7 @@
 //! Encodes a document's first change straight from its JSON. Operations follow it breadth first, in key order.
 //!
-//! A creation with an array ends with an empty [note]: two operations that set and
-//! delete the field with the empty name. It selects the current rules for merging arrays, instead of those of an
-//! earlier release.
+//! A creation with an array ends with an empty [note]: two operations that set and delete the field with the empty
+//! name. It selects the current rules for merging arrays, instead of those of release 0.1.0.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! An array of a [view](super), as a list of [`Piece`]s: runs of closed elements, and single open ones.
+//! An array of a [view](super), as a list of [`Piece`]s: ranges of closed elements, and single open ones.
 //!
 //! A stored array of 100 elements begins as `[Closed(0..100)]`. Editing index 7 and removing index 8 makes that
 //! `[Closed(0..7), Open(7), Closed(9..100)]`. These numbers are the indexes in the stored array, which the edit does

@@ -11,7 +11,7 @@ use crate::documents::json::pointer_push;
 use crate::documents::{Conflict, ConflictValue};
 
 impl ViewReader<'_> {
-    /// What a conflict would list for values that read as one: their JSON, and then the losers inside them.
+    /// What a conflict would list for values that read as one: their JSON, and then the rivals inside them.
     pub(crate) fn as_conflict(self, group: &[Serial]) -> Vec<Value> {
         let mut rival = self.rival(group, self.tree().id(group[0]), None);
         rival.item.open_contested();
@@ -183,7 +183,7 @@ fn conflict(shown: Option<&Item<'_>>, rivals: &[Rival<'_>]) -> Option<Vec<Confli
     has_difference.then_some(values)
 }
 
-/// Lists a rival. Conflicts inside it have no pointer of their own, so their losers follow, each inside the objects and
+/// Lists a rival. Conflicts inside it have no pointer of their own, so their rivals follow, each inside the objects and
 /// arrays that lead to it.
 ///
 /// For example, if the rival is `{"a": 1, "b": 5}` and 2 has lost at its `a`, then `{"a": 2}` follows it.
@@ -196,7 +196,7 @@ fn list_rival(rival: &Rival<'_>, path: &[PathStep<'_>], values: &mut Vec<Conflic
 
     rival.item.visit(&mut path.to_vec(), &mut |path, _, rivals| {
         for inner in rivals {
-            // A loser that equals its winner shows nothing new, unless it has conflicts of its own.
+            // A rival that equals its winner shows nothing new, unless it has conflicts of its own.
             if inner.is_current() && (!inner.was_equal || inner.item.has_open_conflicts()) {
                 list_rival(inner, path, values);
             }

@@ -97,7 +97,7 @@ pub(super) fn restore(plain: Vec<Op>, parts: MergedParts, roots: &BTreeSet<Id>) 
     Some(trees)
 }
 
-/// Builds both trees from the operations of an earlier release, without the invalid ones.
+/// Builds both trees from the operations of release 0.1.0, without the invalid ones.
 pub(super) fn translate(plain: Vec<Op>) -> TreePair {
     let (mut trees, mut steps) = empty_trees(plain, std::iter::empty());
     let root = trees.prepare(Id::ROOT);

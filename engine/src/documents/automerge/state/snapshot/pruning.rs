@@ -57,7 +57,7 @@ pub(super) fn prune(trees: &TreePair, roots: &BTreeSet<Id>, is_settled: &dyn Fn(
     (plain.ops(), parts)
 }
 
-/// Pins the merged values and positions that an earlier release can still write to, because the plain tree shows them.
+/// Pins the merged values and positions that release 0.1.0 can still write to, because the plain tree shows them.
 /// Returns what the kept parts of the plain tree stand for.
 fn pin_origins(trees: &TreePair, plain: &Pruning<'_>, merged: &mut Pruning<'_>) -> PrunedCopies {
     let TreePair { pool, copies, .. } = trees;
@@ -245,17 +245,17 @@ impl<'a> Pruning<'a> {
 
     /// Forgets what is no longer needed about single increments of a counter. Its value stays the same.
     fn pruned_tally(&self, counter: Id, mut tally: IncrementTally) -> IncrementTally {
-        // A write that covers one settled increment covers all of them, so two stand for the rest: the latest by an
-        // earlier release, and the latest by this one. But a recreation covers nothing: each read asks which
-        // increments it has seen.
+        // A write that covers one settled increment covers all of them, so two stand for the rest: the latest by
+        // release 0.1.0, and the latest by this one. But a recreation covers nothing: each read asks which increments
+        // it has seen.
         if !self.has_several_lives {
             let settled = || tally.uncovered.values().filter(|by| (self.is_settled)(by.id));
             let latest = [true, false].map(|is_legacy| settled().filter(|by| by.is_legacy == is_legacy).max().copied());
             tally.uncovered.retain(|_, by| !(self.is_settled)(by.id) || latest.contains(&Some(*by)));
         }
 
-        // A retried request can increment twice, and reads subtract the duplicate. If the original went to this same
-        // counter, they always will, so subtract it for good.
+        // A retried request can increment twice, and reads subtract the duplicate. If the increment that counts went to
+        // this same counter, they always will, so subtract it for good.
         let is_final = |attempt: &Id, (_, counted_in): &mut (i64, Vec<Id>)| {
             (self.is_settled)(*attempt) && counted_in.contains(&counter)
         };

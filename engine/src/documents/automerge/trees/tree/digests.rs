@@ -3,7 +3,8 @@
 //! Only a merge compares them, and hashing a value costs more than storing it. So the tree computes them on demand:
 //!
 //! - A container's shape derives from the values that its own change wrote into it, which have [`Flag::WithContainer`].
-//! - An identity derives from the position's segment or id, unless a note has given it another one.
+//! - An element that its list was created with derives its identity from its index at that time, which the tree stores
+//!   as its `segment`. Any other derives it from its operation id, unless a note gives it one.
 //!
 //! A snapshot drops overwritten values, so it brings the shapes with it.
 

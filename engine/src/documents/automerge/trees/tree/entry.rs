@@ -80,7 +80,7 @@ pub(crate) enum Flag {
     Legacy,
     /// The value was written by the change that created its container.
     WithContainer,
-    /// The container has a shape, which derives from its original values.
+    /// The container has a shape, which derives from the values that it was created with.
     Shaped,
     /// The container's slots are in a sequence, because their serials are not consecutive or an element was removed.
     Opened,

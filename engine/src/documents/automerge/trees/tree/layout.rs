@@ -1,14 +1,14 @@
-//! Turns the positions of the lists that read as one array into its elements.
+//! Finds the elements of an array, from the positions of its list, or of several lists that unite.
 //!
-//! In an ordinary list, each position with a live value is one element, and nothing has to be computed. Otherwise
-//! these rules resolve the positions into elements, and the result is kept until a position changes:
+//! In an ordinary list, each position with a live value is one element, and nothing has to be computed. Otherwise these
+//! rules turn the positions into elements, and the result is kept until a position changes:
 //!
 //! - Insertions with one identity are one element.
 //! - An element is shown at the first of its markers in list order, or else at the first of its live insertions. Taking
 //!   the first keeps the order of an array that several servers have written alike.
 //!
 //! For example, A and B both PUT `[x, y]` over `[y]`, and A then moves `x` to the end. The positions are A's `x`, B's
-//! `x`, `y` and the marker. They resolve to `y`, and to one `x` with two insertions.
+//! `x`, `y` and the marker. They give `y`, and one `x` with two insertions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -217,7 +217,7 @@ impl Tree {
             .map(|(overwrite, _)| overwrite)
     }
 
-    /// Whether a value was written only to be listed as a conflict. Such a value overwrites itself.
+    /// Whether a value was written only to be a rival. Such a value overwrites itself.
     pub(crate) fn is_written_as_rival(&self, value: Serial) -> bool {
         self.overwrites_of(value).any(|overwrite| overwrite.by == value)
     }
@@ -319,8 +319,8 @@ impl TreeRef<'_> {
             return Some(self.id(value));
         }
 
-        // An earlier release trims a legacy write away if all overwrites are legacy too. Such a write must not count
-        // here either, or the result would depend on which release has trimmed.
+        // Release 0.1.0 trims a legacy write away if all overwrites are legacy too. Such a write must not count here
+        // either, or the result would depend on which release has trimmed.
         let counts_legacy = self.overwrites_of(value).any(|overwrite| !overwrite.is_legacy);
         self.uncovered_in(value, counts_legacy, ignored)
     }

@@ -7,6 +7,8 @@
 //! | unmoved, and in order in the plain list | stays | stays |
 //! | unmoved, but missing or out of order there | is inserted again | stays, by the role `Shows` |
 //!
+//! The role `Shows` says that the inserted position only stands in for one that the merged list already has.
+//!
 //! A `plain_index` counts the live elements of the plain list before the edit, and the index of a [`StoredElement`]
 //! those of the merged array.
 

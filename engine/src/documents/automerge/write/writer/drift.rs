@@ -106,8 +106,8 @@ impl<'a> Drift<'a> {
 
     /// Whether both trees have the same live values in a field or element, and any one of them reads as all.
     ///
-    /// Equal arrays in one field pass. An earlier release shows one of them, and deletes the others when it
-    /// edits that one. So they need a common copy only once this release edits them.
+    /// Equal arrays in one field pass. Release 0.1.0 shows one of them, and deletes the others when it edits that one.
+    /// So they need a common copy only once this release edits them.
     fn reads_alike(&self, merged: &[Serial], plain: &[Serial]) -> bool {
         let live = self.trees.merged().live_descending(merged);
         let is_field = merged.iter().all(|slot| !self.trees.merged.is_position(*slot));

@@ -13,12 +13,16 @@
 //! largest parts are outside this folder: the [replica](crate::replication) holds the documents, and
 //! [`membership`](crate::membership) detects failed members.
 //!
+//! Two names recur in the replica. Its `retention` and `recovery` work on this node's documents, whereas the modules of
+//! those names here talk to peers and to the driver. [`crate::retention`] has only their public types.
+//!
 //! | Topic | Module | Job |
 //! |---|---|---|
 //! | this node | [`builder`], [`lifecycle`] | start it, join a cluster and leave it |
-//! | | [`identity`], [`status`] | tell its ids and keys, and its counters and queues |
+//! | | [`identity`], [`status`] | tell its ids and keys, and its metrics and queues |
+//! | | [`timeouts`] | says when and why the engine wants to be woken |
 //! | its documents | [`requests`] | takes the edits and reads of clients |
-//! | | [`recovery`] | lists late edits, damage and quarantined changes for an operator |
+//! | | [`recovery`] | shows an operator the unplaced edits, damage and quarantined changes |
 //! | | [`leaves`] | exchanges changes with replicas outside the cluster |
 //! | other members | [`members`] | lists, retires and evicts them |
 //! | | [`releases`] | knows what earlier releases can do, and speaks to them |
@@ -38,7 +42,7 @@
 //! 1. The driver calls [`Engine::edit_with`], in [`requests`], which passes the edit to the replica. The
 //!    [replica's docs](crate::replication#one-patch) follow it until it is a change in a batch of writes.
 //! 2. [`Engine::poll`] returns that batch as [`Output::Persist`]. Before that, it may ask the driver to load the
-//!    document, with [`Output::Load`], and to apply its changes on another thread, with [`Output::Verify`].
+//!    document, with [`Output::Load`], and to run a job that applies its changes, with [`Output::Verify`].
 //! 3. The driver syncs the batch to disk, and calls [`Engine::handle_storage`]. The replica now shows the change, and
 //!    [`routing`] passes it to [`push`].
 //! 4. [`push`] sends the change to the peers, and answers the client with [`Event::Edited`]. If the client has asked
@@ -46,11 +50,15 @@
 //! 5. On a peer, the frame arrives in [`Engine::handle_session`], and [`routing`] passes it to that peer's replica.
 //! 6. If the frame is lost, the two nodes' digests differ, and [`repair`] fetches the change.
 //!
+//! A [read](crate::replication#one-read) also enters through [`requests`], unless the driver has found the value on
+//! disk.
+//!
 //! # One late edit
 //!
-//! A change can arrive after the cluster has dropped the history on which it depends. The replica refuses it, and
-//! [`retention`] tells its sender. The sender fetches the cluster's version with [`repair`], and writes the edit again
-//! as a new change. The docs of `replication/recovery.rs` follow each step.
+//! A retired member or a leaf can return with a change that depends on history which the cluster has dropped. The
+//! replica refuses that change, and `retention::diverged` tells its sender. The sender fetches the present document
+//! with [`repair`], and *replays* the edit: it writes a new change with the same effect. The docs of
+//! `replication/recovery.rs` follow each step.
 
 mod broadcast;
 mod builder;

@@ -4,12 +4,13 @@
 //! id of its author. The stored changes are the source of truth. The protocols that move them between nodes are in
 //! [`crate::engine`]. `docs/contribute/terms.md` lists the words that the modules share.
 //!
-//! A document exists in three forms, from the cheapest to the most costly:
+//! The replica derives four things from a document's changes, and uses the cheapest that suffices:
 //!
-//! | Form | Holds | In memory | Suffices to |
+//! | Name | Holds | In memory | Suffices to |
 //! |---|---|---|---|
-//! | *record* | the document's name and heads, which are its latest changes | always; all records form the index | list it, and compare it with a peer's |
-//! | *log* | the hash, actor and dependencies of each change | on demand | accept a peer's change |
+//! | *index record* | the document's name and heads, which are its latest changes | always | list it, and compare it with a peer's |
+//! | *stored value* | its JSON | never; it is a row on disk, which can be missing | read it |
+//! | *log* | the hash, actor and dependencies of each change, whose operations stay on disk | on demand | accept a peer's change |
 //! | *content* | the result of applying the changes | on demand | read and edit it |
 //!
 //! The replica does no I/O and no slow work. It leaves both to the engine's driver, which it asks to load rows from the
@@ -18,15 +19,17 @@
 //!
 //! # One PATCH
 //!
-//! 1. [`Replica::edit`] checks the limits, and puts the edit into the document's [queue](open::queue) of requests.
-//! 2. [`Replica::advance`] works through that queue. If the content is not in memory, [`open::load`] reads the rows,
-//!    and a job applies them. For a large edit, a job also [prepares](open::prepare) the operations.
-//! 3. `replica::changes` has [`open::edit`] test the preconditions. The [document](crate::documents) then turns the
-//!    patch into a change.
-//! 4. [`open::append`] adds the change to the log. It puts the change and the new record into the next
+//! 1. [`Replica::edit`], in `replica::requests`, checks the limits, and puts the edit into the document's
+//!    [queue](open::queue) of requests.
+//! 2. [`Replica::advance`], in `replica::steps`, works through that queue. If the content is not in memory,
+//!    [`open::load`] reads the rows, and a job applies them. For a slow edit, a job also [prepares](open::prepare) the
+//!    operations.
+//! 3. `replica::changes` makes the edit. First, [`open::edit`] tests the preconditions. Then the
+//!    [document](crate::documents) turns the patch into a change.
+//! 4. [`open::append`] adds the change to the log. It puts the change and the new index record into the next
 //!    [batch](store::batch).
-//! 5. The driver writes the batch, and [`Replica::handle_persisted`] enters the record into the [index](store::index).
-//!    Only now can clients and peers see the change.
+//! 5. The driver writes the batch, and [`Replica::handle_persisted`] updates the [index](store::index). Only now can
+//!    clients and peers see the change.
 //! 6. The replica's queue of results, its [outbox](store::outbox), returns [`Effect::Durable`], on which the engine
 //!    pushes the change and answers.
 //!
@@ -35,11 +38,22 @@
 //! first application is the change's *trial*. A change that fails the gate or its trial is quarantined: it stays in the
 //! log, but has no effect on the value.
 //!
+//! # One read
+//!
+//! 1. The driver looks for the [stored value](store::value). If there is one, that is the answer, and the replica takes
+//!    no part. Each change removes or replaces the stored value in its own batch, so it is never outdated.
+//! 2. Otherwise the read takes steps 1 and 2 of a PATCH: it waits in the document's queue until the content has all
+//!    changes. It also waits while this node has late edits of the document to replay.
+//! 3. `replica::corrections` writes the corrections that the merge needs, if any.
+//! 4. `open::read` takes the value from the content, and answers once all of it is durable.
+//! 5. The driver later asks for a new stored value, and `replica::values` decides whether the document may have one.
+//!
 //! # One late edit
 //!
 //! [`retention`] *trims* a document once every member holds its old changes: it replaces them with a [base
-//! snapshot](store::base), which is the document's state after them. A change that depends on trimmed history can then
-//! no longer be merged. It is a *late edit*, and [`recovery`] follows one from its refusal to its replay.
+//! snapshot](store::base), which is the document's state after them. It does not wait for retired members, leaves or
+//! old copies of a disk. Those can return with a *late change*, which depends on trimmed history and so cannot be
+//! merged. The edit in it is a *late edit*, and [`recovery`] follows one from its refusal to its replay.
 //!
 //! # Parts
 //!
@@ -62,7 +76,7 @@
 //! the imports.
 //!
 //! Only a replay calls upwards. It needs the whole edit path, so it writes through the trait `ReplayDestination`, which
-//! the replica implements. The replica routes events straight to the smaller parts of `recovery`: unplaced edits,
+//! the replica implements. The replica routes events straight to the smaller parts of `recovery`: late edits,
 //! healing and the scrub. The rest of the engine sees only the methods of `Replica`.
 //!
 //! All parts queue their effects in the store's outbox. These parts write:
@@ -70,12 +84,12 @@
 //! | Part | Writes |
 //! |---|---|
 //! | `store` | the index; a change enters it only once it is durable |
-//! | `open` | changes, records, snapshots and state images |
+//! | `open` | changes, index records, snapshots and state images |
 //! | `retention` | base snapshots, and removals of tombstones |
 //! | `recovery` | rebuilt logs |
 //! | `leaf` | the counts of unsent changes |
 //! | `archive` | the rows of a restored store |
-//! | `replica` | the node record and the member list |
+//! | `replica` | the row that describes this node, and the member list |
 
 pub mod archive;
 mod leaf;

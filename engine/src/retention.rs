@@ -1,6 +1,7 @@
-//! Retention settings and reports. See `docs/decisions/bounded-history.md`.
+//! The public types of retention and recovery: settings, status, unplaced edits and damaged documents.
 //!
-//! In stability rounds, the members prove which changes they all hold. A node trims and purges only those changes.
+//! The work is done elsewhere. `replication::retention` proves which changes all members hold, and trims and purges
+//! only those. `engine::retention` carries its messages. See `docs/decisions/bounded-history.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -84,7 +85,7 @@ pub struct HistoryStatus {
     pub purged_documents: u64,
     /// Damaged documents that this node has rebuilt.
     pub healed_documents: u64,
-    /// The [`Unplaced`] entries that exist now.
+    /// The [`Unplaced`] entries that exist now, including the pending ones.
     pub unplaced: usize,
     /// The [`Damaged`] entries that exist now.
     pub damaged: usize,
@@ -104,7 +105,7 @@ pub enum TrimFailure {
     Internal,
 }
 
-/// Edits that could not be merged because the cluster trimmed their dependencies.
+/// The late edits of one document that could not be replayed, or whose replay is still [pending](UnplacedReason).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unplaced {

@@ -6,6 +6,9 @@
 //! 1. The leaf lists the document in [`Engine::unsent`], and reads its changes through [`Engine::stored`].
 //! 2. The server stores them with [`Engine::transfer`].
 //! 3. The leaf records the server's answer with [`Engine::confirm`].
+//!
+//! A leaf has no full syncs, which start the replay of late edits on a server. Its driver calls [`Engine::place`]
+//! instead, once it has fetched all that its server has of a document.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -128,8 +131,8 @@ impl<D: Document> Engine<D> {
 
     /// On a leaf: reports that it has fetched all that the cluster has of `documents`.
     ///
-    /// Two things wait for that: the healing of a damaged document, and the replay that places its
-    /// [unplaced](Engine::unplaced) edits on the cluster's history.
+    /// Two things wait for that: the healing of a damaged document, and the replay of its
+    /// [pending](Engine::unplaced) late edits.
     #[inline(never)]
     pub fn place(&mut self, documents: &BTreeSet<DocumentId>, now: Instant) {
         for id in documents {

@@ -3,7 +3,7 @@
 //! This is direct mail in Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987). It is
 //! best effort: [`repair`](super::repair) delivers whatever a disconnected or congested peer misses.
 //!
-//! 1. The author groups changes by scope into numbered `Push` frames.
+//! 1. The node that has written the changes groups them by scope into numbered `Push` frames.
 //! 2. In a full mesh it sends them to every peer of the scope in its own zone, and to one server of each other zone,
 //!    which [forwards](super::broadcast) them. If an edit waits for replicas, all peers get them directly. In a larger
 //!    cluster, the broadcast tree carries all pushes.

@@ -1,6 +1,7 @@
 //! What a driver can ask and do about the replica's recovery: late edits, damage and the quarantine.
 //!
-//! The replica's part `recovery` does the work. This module adds the timer of its scrub.
+//! The work is done in `replication/recovery.rs`, whose docs follow one late edit. This module adds the timer of its
+//! scrub.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ impl ScrubTimer {
 }
 
 impl<D: Document> Engine<D> {
-    /// Lists the unplaced edits whose numbers are above `after`.
+    /// Lists the unplaced edits, and the late edits that are still pending, whose numbers are above `after`.
     #[must_use]
     pub fn unplaced(&self, after: u64, limit: usize) -> Vec<Unplaced> {
         self.replica.unplaced(after, limit)

@@ -23,7 +23,7 @@
 //!
 //! # What a node remembers
 //!
-//! The [recent local roots](roots) tell whether this node holds all that a peer's root covers. For each scope of a
+//! The [recent local roots](roots) tell whether this node holds all that is in a peer's root. For each scope of a
 //! peer, a `PeerScope` records these facts until the session ends:
 //!
 //! | Field | Meaning |

@@ -14,8 +14,9 @@
 //!
 //! # Syncs for the replica
 //!
-//! The replica also needs a full sync with every peer before it replays late edits or ends the healing of damaged
-//! documents. It numbers these requests from 1, so that a sync that began earlier cannot satisfy a later request.
+//! The replica also asks for a full sync with every connected peer before it replays late edits or ends the healing of
+//! damaged documents. It numbers these requests from 1, so that a sync that began earlier cannot satisfy a later
+//! request.
 //!
 //! # Timers
 //!
@@ -23,20 +24,21 @@
 //! |---|---|---|
 //! | `round` | periodically | `on_round`, which enters the next round if it can |
 //! | `report_at` | by `on_round`, or when there is more to tell | `report_to_all` |
-//! | `sync_at` | by news, or a request of the replica | `sync`, repeatedly until no full sync is needed |
+//! | `sync_at` | by a report that tells enough that is new, or by a request of the replica | `sync`, repeatedly until no full sync is needed |
 //! | `sweep_at` | while the replica looks for history to drop | one step of that search |
 //!
 //! # Other parts
 //!
-//! The [`Retainer`] leaves the other jobs to these parts:
+//! The [`Retainer`], which has this module's state, leaves the other jobs to these modules:
 //!
-//! | Part | Job |
+//! | Module | Job |
 //! |---|---|
-//! | [`Trees`] | keeps this node's place in the tree of each scope |
-//! | [`Purges`] | spreads the knowledge of what was purged |
+//! | [`trees`] | keeps this node's place in the tree of each scope |
+//! | [`purges`] | spreads the knowledge of what was purged |
 //! | [`diverged`] | decides between two different base snapshots of a document |
-//! | [`Handover`] | finds the peers that stay, and so keep the data, when this node retires |
-//! | [`Witnesses`] | knows the peers that can confirm doubtful documents |
+//! | [`handover`] | finds the peers that stay, and so keep the data, when this node retires |
+//! | [`witnesses`] | knows the peers that can confirm doubtful documents |
+//! | [`interface`], [`send`] | the methods of the engine; the sending of messages |
 
 mod diverged;
 mod handover;

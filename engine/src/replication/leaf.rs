@@ -1,7 +1,10 @@
-//! Imports and removals for leaves, and a leaf's record of unsent changes.
+//! Both ends of a leaf's sync: what a server and a leaf send and store, and the changes that a leaf has yet to send.
 //!
-//! A leaf is a replica outside the cluster, which syncs some documents on behalf of one user. It takes no part in
-//! push or repair. Instead, one side [`export`]s changes, and the other side stores them with a [`Transfer`].
+//! A leaf is a replica outside the cluster, which syncs some documents on behalf of one user. It takes no part in the
+//! members' push or repair. Instead, one side [`export`]s changes, and the other side stores them with a [`Transfer`].
+//! The leaf protocol calls that a pull if the leaf receives, and a push if it sends.
+//!
+//! The cluster does not wait for leaves before it trims, so a leaf's edits can be [late](super::recovery#on-a-leaf).
 //!
 //! | Module | Job |
 //! |---|---|
@@ -27,8 +30,8 @@
 //! depends on history that the cluster no longer admits:
 //!
 //! 1. With [`Transfer::Recreate`], the leaf drops the log, and replays its edits into a new document.
-//! 2. With [`Transfer::PurgeCreator`], a server purges the actor of that change. An old copy of the leaf's folder still
-//!    has the dropped change, and would otherwise replay it a second time.
+//! 2. An old copy of the leaf's folder still has the dropped change, and would create the document a second time. So
+//!    the leaf reports that change's actor, and its server purges the actor with [`Transfer::PurgeCreator`].
 
 pub(crate) mod check;
 pub(crate) mod discard;

@@ -1,24 +1,29 @@
 //! The open documents: their logs and content in memory, and what waits for each.
 //!
-//! A document's log lists its changes by hash, author and dependencies. That is enough to [`admit`] a peer's change.
-//! Its content is the result of applying the changes, which only [`read`]s and [`edit`]s need. Both load on demand,
-//! and the [`cache`] evicts them. Each document is in one [`ContentState`]:
+//! A document's log lists its changes by hash, actor and dependencies. That is enough to [`admit`] a peer's change. Its
+//! content is the result of applying the changes, which only [`read`]s and [`edit`]s need. Both load on demand, and the
+//! [`cache`] evicts them. Each [`document`] is in one [`ContentState`]:
 //!
 //! ```text
-//!                       a request, or a change without a log
-//!                 .----------------------------------------.
-//!                 |                                        v
-//! Rewriting <-- Absent <---- only the log was wanted --- Loading
-//!     |          ^ ^                                       |
-//!     `----------' |                                       | the content is wanted
-//!   rows replaced  |         trial, compaction or request  v
-//!                  `-- Ready --------------------------> InJob
-//!   evicted or           ^                                 |
-//!   dropped              `----------- verdict -------------'
+//!          <--1--          --3-->         --4-->
+//! Loading          Absent          InJob          Ready
+//!          --2-->  | ^  ^                 <--5--    |
+//!                7 | |8 `-------------6-------------'
+//!                  v |
+//!               Rewriting
 //! ```
 //!
-//! A new document goes from `Absent` straight to `Ready`. Content is dropped, also while it is in a job, if a change in
-//! it is quarantined in favour of another with the same actor and sequence number, or the disk refuses its batch.
+//! 1. A request needs the content, or a change needs the log, and the rows are not in memory.
+//! 2. The log is in memory. If only that was wanted, the document stays `Absent`.
+//! 3. A job builds the content.
+//! 4. The job's verdict returns the content.
+//! 5. Another job borrows it, for a trial, a compaction or a slow request.
+//! 6. The cache evicts the content, or it is discarded.
+//! 7. A rebuild begins to replace the rows.
+//! 8. The rebuild has ended.
+//!
+//! A new document goes from `Absent` straight to `Ready`. Content is discarded, also while it is in a job, if a change
+//! in it is quarantined in favour of another with the same actor and sequence number, or the disk refuses its batch.
 //!
 //! A *task* is maintenance of one document's rows. A [`Task`] starts only while the document is *quiet*: `Absent` or
 //! `Ready`, with all its writes durable. Only a task that rebuilds the stored rows then enters `Rewriting`.
@@ -42,6 +47,7 @@
 //! | bring a document into memory | [`load`], [`update`] |
 //! | take a peer's change | [`admit`], [`orphans`], [`append`] |
 //! | serve a client | [`edit`], [`renewal`], [`read`], [`prepare`], [`value`] |
+//! | learn which late changes a document has replayed | [`replays`] |
 //! | bound the memory | [`cache`], [`compaction`] |
 //! | replace a document's rows, or judge them again | [`rewrite`], [`review`] |
 

@@ -1,5 +1,7 @@
 //! Reads of stored rows that open no document, so that they evict nothing and wait for no edit. No reader writes a row.
 //!
+//! A [read of a document's value](crate::replication#one-read) does not come here.
+//!
 //! | Module | Reads | Driven by |
 //! |---|---|---|
 //! | [`serve`] | the changes that a peer's repair asks for | the engine |

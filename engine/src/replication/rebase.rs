@@ -1,4 +1,4 @@
-//! Reconstructs the version that a client has edited, and makes its edit there. Runs off the engine's task.
+//! Reconstructs the version that a client has edited, and makes its edit there. The driver runs it on any thread.
 //!
 //! A client can name the version that it has read, which is the *base* of its edit. Such an edit takes up to three
 //! steps:
@@ -7,8 +7,8 @@
 //! 2. If the base is outdated, it calls [`StoredDocument::rebase`], which gives a [`Branch`].
 //! 3. It submits the edit again with that branch. The engine replays it on whatever the document holds by then.
 //!
-//! A *branch* is the chain of changes that the client's edits make on that version. It starts at the heads `trunk` of
-//! the stored log.
+//! A *branch* is the chain of changes that the client's edits make on that version. Its `trunk` is the changes of the
+//! stored log at which it forks off.
 
 mod continuation;
 mod heads;

@@ -2,10 +2,10 @@
 //!
 //! | A log | is noticed by | and then |
 //! |---|---|---|
-//! | has changes that do not follow a peer's base snapshot | [`late`] | is [rebuilt](rebuild) on that base snapshot |
-//! | has changes of purged documents | the retention part | is rebuilt without them |
+//! | has changes that do not follow a peer's base snapshot | [`late`], when that base snapshot arrives | is [rebuilt](rebuild) on it |
+//! | has changes of purged documents | the replica's [`retention`](super::retention) | is rebuilt without them |
 //! | has damaged or missing rows | [`damage`] | is rebuilt from the intact rows, and refetched |
-//! | gives another value than its snapshot or cache | the [`scrub`], a background check | loses those |
+//! | gives another value than its snapshot or cached content | the [`scrub`], a background check | stays, and those are discarded |
 //!
 //! # One late edit
 //!
@@ -14,31 +14,49 @@
 //! snapshot.
 //!
 //! ```text
-//! A             [ base: 1 to 4 ] -- 5
-//! B             1 -- 2 -- x                  x depends on 2, which A can no longer merge with
+//! A             [ base snapshot of 1 to 4 ] -- 5
+//! B             1 -- 2 -- x                              x depends on 2, which A can no longer merge with
 //!
-//! both, later   [ base: 1 to 4 ] -- 5 -- x'  x' is the replay of x
+//! both, later   [ base snapshot of 1 to 4 ] -- 5 -- x'   x' is the replay of x
 //! ```
 //!
 //! When B returns:
 //!
 //! 1. A push or a repair brings `x` to A. [`admit`](super::open::admit) refuses it, because it does not descend from
 //!    A's base snapshot.
-//! 2. The engine's module `retention::diverged` sends B the rank of that base snapshot. All nodes order base snapshots
-//!    by their ranks alike, and a log that was never trimmed has the lowest. So B fetches A's.
-//! 3. [`late`] collects the parts of that base snapshot, and queues a [`rebuild`]: a job that makes a new log, which
-//!    begins at the base snapshot and leaves `x` out.
-//! 4. One batch stores the new log, [keeps](kept) the old one, and adds an entry that describes what was
-//!    [left out](left_out). That entry is an [*unplaced edit*](unplaced). A crash loses none of the three.
-//! 5. Requests for the document [wait](replay_waits) while B fetches change 5 in a *full sync*: a repair that leaves no
-//!    document out, after which B holds all that its peer held.
-//! 6. [`unplaced`] loads the old log, and B [*replays*](crate::documents::replay) `x`: it writes a new change `x'` with
-//!    the same effect on the present content. That change is stored and pushed like any other edit.
-//! 7. Once `x'` is durable, the entry and the old log are removed. If a part of `x` cannot be merged, the entry stays
-//!    until an operator applies or dismisses it.
+//! 2. On A, `engine::retention::diverged` sends B the [rank](super::store::base) of that base snapshot. B has none,
+//!    which ranks lowest, so B fetches A's. If a repair of B's own fetches it first, these two steps do not occur.
+//! 3. On B, [`late`] collects the parts of that base snapshot, and queues a [`rebuild`]: a job that makes a new log,
+//!    which begins at the base snapshot and leaves `x` out.
+//! 4. One batch stores the new log, [keeps](kept) the old log, and adds a *pending* entry that describes what was [left
+//!    out](left_out). A crash loses none of the three.
+//! 5. B fetches change 5. It runs a *full sync*, a repair that leaves no document out, with each connected peer.
+//!    Requests for the document [wait](replay_waits) meanwhile, and after three seconds start the next step themselves.
+//! 6. [`unplaced`] loads the old log, and B *replays* `x`: it writes a new change `x'` with the same effect on the
+//!    present document. [`replay`](crate::documents::replay) in `documents::automerge` computes `x'`, which is stored
+//!    and pushed like any other change.
+//! 7. Once `x'` is durable, the entry and the old log are removed. If a part of `x` [cannot be
+//!    replayed](unplaced#what-goes-to-an-operator), the entry stays and lists that part. It is now an *unplaced edit*,
+//!    which an operator must apply or dismiss.
 //!
-//! Two smaller modules serve these steps. [`losers`] adds entries for the writes that had lost a conflict, and
+//! Two smaller modules serve these steps. If B's version has conflicts, [`losers`] lists their other values too.
 //! [`dropped`] remembers `x` for a client that still waits for the answer to it.
+//!
+//! # Two servers hold the late edit
+//!
+//! Suppose that server C was partitioned and retired together with B, and has received `x` from it. On its return, C
+//! takes the same steps. It [gives B time](unplaced#which-node-replays) to replay `x`, and then does so itself, because
+//! B may never return.
+//!
+//! A replay says which late change it stands for, so a server that holds the other's replay skips `x`. If neither holds
+//! the other's, both write. The merge shows most of their writes once. For the rest, any server that holds both replays
+//! writes a correction, in `replica::corrections`.
+//!
+//! # On a leaf
+//!
+//! A leaf begins at step 3, when its server sends it the base snapshot. In step 5, it fetches only this document, from
+//! that server, and then calls [`Engine::place`](crate::Engine::place). In step 7, it moves an unplaced edit to its
+//! refused changes. `server/domain/src/leaves.rs` follows these steps.
 
 pub(crate) mod damage;
 pub(crate) mod dropped;
@@ -108,7 +126,7 @@ impl Recovery {
         self.healing.rewrite(store, key);
     }
 
-    /// The greatest number among the unplaced edits and damage entries.
+    /// The greatest number among the entries for late edits and for damage.
     pub(crate) fn last_entry_number(&self) -> Option<u64> {
         self.unplaced.last_number().max(self.healing.last_number())
     }
@@ -238,7 +256,7 @@ impl Recovery {
         }
     }
 
-    /// Adds an unplaced edit if the new log lacks a write, and returns why the old log may go.
+    /// Adds a pending entry if the new log lacks a write, and returns why the old log may go.
     fn account_for_old_log(
         &mut self,
         cx: &mut RecoveryContext<'_, impl Document>,

@@ -7,14 +7,17 @@
 //! |---|---|
 //! | [`requests`] | what clients and peers ask, to a reader or into a document's queue |
 //! | [`steps`] | what waits in those queues, to the part that serves it |
-//! | [`changes`] | each new change, past every part that must know of it |
-//! | [`drafts`] | the record of a key, and the replay of an edit with a base, into the log |
+//! | [`changes`] | each new change, to every part that must know of it |
+//! | [`drafts`] | a change that only records an idempotency key, or replays an edit with a base, into the log |
+//! | [`corrections`] | the changes that remove duplicates or repeat a delete, into the log |
 //! | [`storage`] | completions, rows and verdicts, back to the part that asked for them |
 //! | [`upkeep`] | the engine's rounds and full syncs, to retention and recovery |
 //! | [`deadlines`] | the questions of expiry, to the index |
 //! | [`causal`] | causal tokens, to the index and the logs |
-//! | [`values`] | each stored value, past every part that can forbid it |
-//! | [`corrections`] | the edits that remove the duplicates of a retry, ahead of the next request |
+//! | [`values`] | each stored value to the disk, unless a part forbids it |
+//! | [`counts`] | the engine's counts of writes, into the batches |
+//!
+//! [`job`] has the jobs of all parts as one type, and [`recovered`] has what a start reads from storage.
 
 mod causal;
 mod changes;
@@ -201,7 +204,7 @@ impl<D: Document> Replica<D> {
         self.store.forget_recent(now);
     }
 
-    /// The rank of the document's base, or the default if it has none. Of two bases, the higher rank wins.
+    /// The rank of the document's base snapshot, or the default if it has none. The higher rank wins.
     pub(crate) fn rank(&self, document: &DocumentId) -> Rank {
         self.index().record(&self.index().key(document)).map(|record| record.base).unwrap_or_default()
     }

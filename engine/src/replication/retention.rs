@@ -6,15 +6,15 @@
 //! 4. [`trim`] replaces a document's old changes with a base snapshot. [`purge`] removes a tombstone, and records its
 //!    [`actors`].
 //!
-//! Late edits, which build on dropped history, are left to the recovery part.
+//! The rounds do not wait for retired members or leaves. Their late edits are left to [`recovery`](super::recovery).
 //!
 //! When this node collects a peer's report, it holds the data of the members that the report names. It remembers them
 //! in `sources`: if one of them later loses commits, this node can be its witness.
 //!
 //! Ages are measured in *uptime*, the running time of all of this node's runs.
 //!
-//! This part also tracks the full syncs that recovery needs before it can settle an unplaced edit or a damaged
-//! document:
+//! This part also tracks the full syncs that recovery needs before it replays late edits, or ends the healing of a
+//! damaged document:
 //!
 //! 1. `want_sync` gives the request the next number.
 //! 2. The engine reads that number with `sync_wanted`, and syncs with its peers.
@@ -80,7 +80,7 @@ pub(crate) struct Retained<D> {
     failed_trims: BTreeMap<DocKey, TrimFailure>,
     /// Documents purged by peers, awaiting a local check.
     announced: VecDeque<DocKey>,
-    /// The last number of an unplaced edit or damage report. It is stored with the rounds.
+    /// The last number of an entry for late edits or damage. It is stored with the rounds.
     last_problem_number: u64,
     /// When a document that expires was last written again.
     renewed_at: Option<Instant>,
@@ -102,7 +102,7 @@ pub(crate) struct ScopeState {
     actors: OwnActors,
     /// Peers whose purged actors this node may lack. Their new documents may reuse the names of purged documents.
     uncompared: BTreeSet<NodeId>,
-    /// The number of the latest request for a full sync, which unplaced edits and damage need. Zero before the first.
+    /// The number of the latest request for a full sync, which replays and healing need. Zero before the first.
     last_sync_request: u64,
     synced: Synced,
     /// The servers whose data this node has fetched at some time. It can confirm only their doubtful documents.
@@ -157,7 +157,7 @@ impl StoredRetained {
 
     /// Starts the part.
     ///
-    /// `last_problem_number` is the greatest number among the stored unplaced edits and damage reports.
+    /// `last_problem_number` is the greatest number among the stored entries for late edits and damage.
     pub(crate) fn open<D>(mut self, store: &mut Store, last_problem_number: Option<u64>) -> Retained<D> {
         // A crash loses the uptime since the last save. The latest stored deadline may prove a later one.
         self.timeline.has_reached(store.index().deadlines().last_start_ms());
@@ -171,7 +171,7 @@ impl StoredRetained {
         let mut scopes = BTreeMap::new();
         for scope in store.author().scopes() {
             let mut state = self.take_scope(store.author(), &scope);
-            // Stored unplaced edits and damage reports wait for a full sync.
+            // Stored entries for late edits and damage wait for a full sync.
             if last_problem_number.is_some() {
                 state.last_sync_request = 1;
             }
@@ -396,7 +396,7 @@ impl<D: Document> Retained<D> {
         self.lengths.range(keys).next().map(|(key, _)| *key)
     }
 
-    /// The number for a new unplaced edit or damage report. It is unrelated to the reports of peers.
+    /// The number for a new entry for late edits or damage.
     pub(crate) fn next_entry_number(&mut self) -> u64 {
         self.last_problem_number += 1;
         self.last_problem_number

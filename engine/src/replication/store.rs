@@ -6,15 +6,15 @@
 //! The node numbers all updates of documents. That number is the update's *index position*, which the code stores as
 //! `sequence`. The change feed lists documents in that order.
 //!
-//! A *row* is a key and its value on disk. A document has a row for its record, and one for each change. A *hidden*
-//! document is damaged, and only repair sees it.
+//! A *row* is a key and its value on disk. A document has a row for its index record, and one for each change. A
+//! *hidden* document is damaged, and only repair sees it.
 //!
 //! An update takes these steps:
 //!
 //! 1. `next_sequence` numbers it. `write` adds its rows to the open batch, and `then` adds its completion.
 //! 2. `flush` hands the batch out for the disk.
 //! 3. `on_persisted` returns the completion to the replica. If the disk refuses, `on_full` or `on_failed` does.
-//! 4. Only after `on_persisted`, the replica enters the record into the index with `on_updated`.
+//! 4. Only after `on_persisted`, the replica updates the index with `on_updated`.
 //!
 //! A purge takes a document's last update out of the feed, which thus loses that position. The store keeps the
 //! greatest lost position, because a reader that is behind it may have missed a delete. `note_removal` raises it,
@@ -28,6 +28,15 @@
 //!    |                    |
 //!    `--------------------+--> Failed, until the next start
 //! ```
+//!
+//! | Modules | Job |
+//! |---|---|
+//! | [`records`], [`meta`], [`base`], [`value`] | the formats of the rows: of documents, of the node's state, of base snapshots and of stored values |
+//! | [`decode`] | turns rows into logs and content |
+//! | [`batch`], [`outbox`] | the writes on their way to the disk, and all else that the replica sends out |
+//! | [`index`], [`tree`], [`countdowns`] | what is durable, its digests for repair, and when each document expires |
+//! | [`recent`], [`possible_conflicts`] | which documents were pushed lately, and which may have gained a conflict |
+//! | [`author`] | the actors under which this node writes |
 
 pub(crate) mod author;
 pub(crate) mod base;

@@ -1,10 +1,10 @@
-//! The documents of applications: writes, lists, queries, indexes, the feed and listed edits. It knows no HTTP.
+//! The documents of applications: writes, lists, queries, indexes, the feed and unplaced edits. It knows no HTTP.
 //!
 //! Programs can use [`DocumentWriter`] and [`Indexes`]. The other modules serve knot's own API and pages:
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `write` | the one path of every write: rights, default deadlines and audit |
+//! | `write` | the one path of every write: rights, the default time to live and audit |
 //! | `based`, `kept_branches` | edits of an earlier version; the versions of clients that send many |
 //! | `missed_deletes` | the keys of deletes that have found no document |
 //! | `rules` | schemas and quotas, which depend on the result of a write |
@@ -14,11 +14,15 @@
 //! | `search`, `indexes` | the query language; what narrows a query |
 //! | `versions` | which earlier versions a share gives |
 //! | `files` | documents as Automerge files |
-//! | `listed` | edits that an operator must apply or dismiss |
+//! | `listed` | unplaced edits and refused changes, which an operator must apply or dismiss |
+//! | `conflicts` | conflicts as reads, lists and the feed show them |
+//! | `error`, `compat` | the error of all these; the methods of earlier releases, which stay public |
 //!
 //! Single, bulk and large writes, dry runs, page saves, restores and applied edits all go through `write`. A leaf runs
 //! the same path for its own writes. It then pushes finished changes, so the hub applies only the path's rights, rules
 //! and audit. This layer reaches a leaf's uplink through the trait `Upstream`.
+//!
+//! The read of one document has no module here: its route calls the node's `Handle`.
 //!
 //! A query runs on the task of its request, and reads stored values. Indexes only narrow the keys that it reads, and
 //! one task keeps them current from the change stream. A dispatcher wakes only the feeds that an update concerns.

@@ -2,24 +2,26 @@
 //!
 //! The driver makes no protocol decisions and never blocks. Other tasks and threads do the I/O and report through
 //! bounded channels.
-//! A *stream* is the connection under a peer session. A *load* is a read from storage for the engine. A *verification*
-//! is a computation that the engine hands to a worker, and its result is a *verdict*.
+//!
+//! A *stream* is the connection under a peer session. A *load* is a read from storage for the engine. A *job* is a
+//! computation that the engine hands to a worker, and its result is a *verdict*. The code also calls a job a
+//! verification, after the engine's `Output::Verify`.
 //!
 //! [`Driver`] routes between the engine and these parts. Each part owns its state, and borrows the engine for a call.
 //!
-//! | Part | Owns |
-//! |---|---|
-//! | [`PeerStreams`] | the open streams |
-//! | [`StreamOpener`] | what a new session needs, and the pipes of circuits |
-//! | [`PendingEdits`] | the edits that await their outcome |
-//! | [`Pacing`] | the pushes that are held back during a burst |
-//! | [`Committer`] | the queue of batches |
-//! | [`Workers`] | whatever runs commits, loads and verifications |
-//! | [`Observers`] | discovery, stall detection, network checks and spare descriptors |
-//! | [`PersistentState`] | the stored digests of answered handshakes, with which the server refuses their replay |
-//! | [`DamageWatch`] | the flag that has the next start search for incomplete documents |
-//! | [`Leaving`] | the progress of a graceful stop or a retirement |
-//! | [`Upkeep`] | the schedule of periodic tasks |
+//! | Module | Part | Owns |
+//! |---|---|---|
+//! | `streams` | [`PeerStreams`] | the open streams |
+//! | `opening` | [`StreamOpener`] | what a new session needs, and the pipes of circuits |
+//! | `edits` | [`PendingEdits`] | the edits that await their outcome |
+//! | `pacing` | [`Pacing`] | the pushes that are delayed during a burst |
+//! | `committer` | [`Committer`] | the queue of batches |
+//! | `environment` | [`Workers`] | whatever runs commits, loads and jobs |
+//! | `observers` | [`Observers`] | discovery, stall detection, network checks and spare descriptors |
+//! | `persistent` | [`PersistentState`] | the stored digests of answered handshakes, against replay attacks |
+//! | `damage` | [`DamageWatch`] | the flag that makes the next start search for incomplete documents |
+//! | `leaving` | [`Leaving`] | the progress of a graceful stop or a retirement |
+//! | `upkeep` | [`Upkeep`] | the schedule of periodic tasks |
 //!
 //! The [`Environment`] supplies the workers and the observers at startup.
 //!
@@ -27,8 +29,8 @@
 //! other requests between two groups of them. Its threads belong to the `supervisor`, and a panic in any of them stops
 //! the node.
 //!
-//! A large frame, such as a window of a catch-up, also gets a turn to itself, and the outcomes of commits overtake it.
-//! So the disk writes one window and the peer reads another while the engine checks a third.
+//! A large frame, such as a window of a long repair, also gets a turn to itself, and the outcomes of commits overtake
+//! it. So the disk writes one window and the peer reads another while the engine checks a third.
 
 mod acceptor;
 mod answered;

@@ -2,13 +2,13 @@
 //!
 //! [`Handle`] passes each call to a part that owns its state:
 //!
-//! | Part | Owns |
-//! |---|---|
-//! | `Channels` | the commands, the queues of edits, and the feeds |
-//! | `BulkWindow` | the room for bulk edits in flight |
-//! | `TokenWaiters` | the limit on requests that wait for a causal token |
-//! | `StoredValues` | reads that bypass the engine, and the documents for the *backfill*, which stores missing values |
-//! | `Meter` | the sizes of collections |
+//! | Module | Part | Owns |
+//! |---|---|---|
+//! | `queues` | `Channels` | the commands, the queues of edits, and the feeds |
+//! | `groups` | `BulkWindow` | the room for bulk edits in flight |
+//! | `causal` | `TokenWaiters` | the limit on requests that wait for a causal token |
+//! | `values` | `StoredValues` | reads that bypass the engine, and the documents for the `backfill`, which stores missing values |
+//! | `sizes` | `Meter` | the sizes of collections |
 //!
 //! The other parts in this table reach the driver through `Channels`. [`ChangeStream`], [`Conflicts`] and the backfill
 //! call the methods of a handle, like any client. Only this file uses the handle's fields.
@@ -17,11 +17,14 @@
 //! the queue: system records travel as commands, in order with reads, and the documents of applications have a separate
 //! queue. The handle records each edit of a request in that request's causal token.
 //!
+//! A GET calls [`Handle::read_json`]. That answers with the document's stored value if the disk has one. Otherwise it
+//! sends a read to the engine, as `engine/src/replication.rs` describes, and the backfill later stores the value.
+//!
 //! Other tasks read the engine's memory with `queries`. They use `look` for the few calls that borrow the engine
 //! mutably, such as the check of a causal token, which may load a document's history.
 //!
-//! The feed, the pages and the in-memory indexes all follow one change stream. Followers of system collections use
-//! `system_changes`, which other writes rarely wake.
+//! A [`ChangeStream`] follows this server's change feed, for the HTTP API, the web pages and the in-memory indexes
+//! alike. Followers of system collections use `system_changes`, which other writes rarely wake.
 
 mod admin_token;
 mod backfill;

@@ -23,11 +23,11 @@
 //! | Word | Meaning |
 //! |---|---|
 //! | row | one key and value in a table |
-//! | a document's record | its row in the table `Documents`, which holds its name and heads |
+//! | a document's record | the engine's index record: its row in the table `Documents`, with its name and heads |
 //! | place | the key of that record, which is also part of the keys of the document's other rows |
 //! | scrub | to verify checksums in the background |
 //! | salvage | to keep the intact rows of damaged files |
-//! | salvage flag | a row that has the next start search for documents that have lost rows |
+//! | salvage flag | a row that makes the next start search for documents that have lost rows |
 //! | consent | the file `accept-data-loss`, with which an operator allows a start that loses data |
 
 mod background;

@@ -10,7 +10,7 @@
 //! | `cors` | answers the preflights of allowed origins, if there are any |
 //! | `ingress` | checks the request head, records metrics, logs, and diverts the requests for `web_ports` |
 //! | `guard` | waits for causal tokens, authenticates, applies the user's limits and authorizes |
-//! | `conditions` | handles ETags, on the routes of one record |
+//! | `conditions` | handles ETags, on the routes of one record, such as a user |
 //! | the handler | parses the query and the body, and calls the domain |
 
 mod audit;

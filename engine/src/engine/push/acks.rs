@@ -1,15 +1,18 @@
 //! Delays the answer to an edit until as many peers hold it as the client has asked for.
 //!
 //! Edits that were pushed together form a [`Group`]. Their push consists of frames, each with a number, `seq`. An edit
-//! leaves its group with an answer once enough peers count, or at its deadline. The group ends with its last edit.
+//! leaves its group with an answer once enough peers count, or when it times out. The group ends with its last edit.
 //!
 //! A peer counts once it has acknowledged every frame of a push on the session that carried it. Other acknowledgements
-//! may refer to a previous run. A peer also counts if it reports an equal root on a peer session, which covers lost
-//! sessions and edits that changed nothing.
+//! may refer to a previous run. A peer also counts if it reports an equal root on a peer session, which helps after a
+//! lost session, and for edits that changed nothing.
 //!
-//! An equal root proves only that the peer holds what this node holds now. If the cluster refuses an edit as late, this
-//! node drops it too. So roots do not count for a document while it awaits a replay. Once it has unplaced edits, nothing
-//! counts, because a peer may drop its copy of what the author has listed.
+//! A waiting edit can turn out to be late, which limits both rules:
+//!
+//! - An equal root proves only that the peer holds what this node holds now, and this node has taken the late edit out
+//!   of its log. So roots do not count while the document's replay is pending.
+//! - If late edits of the document are listed as unplaced, no peer counts for the edits that are waiting then. A peer
+//!   that has acknowledged such an edit may drop it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

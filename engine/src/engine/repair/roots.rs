@@ -4,7 +4,7 @@
 //! the local index position up to which the peer has every update. When the peer asks what it lacks, this node lists
 //! the documents that have changed after that position.
 //!
-//! For example, a scope reaches the roots `a`, `b` and `c` at the sequence numbers 10, 11 and 12. A peer reports `b`,
+//! For example, a scope reaches the roots `a`, `b` and `c` at the index positions 10, 11 and 12. A peer reports `b`,
 //! so its position is 11. This node keeps that pair for the peer. It therefore still recognises `b` if the peer returns
 //! after `b` has left the recent roots.
 //!

@@ -1,7 +1,10 @@
 //! Decides between two different base snapshots of a document.
 //!
-//! If a peer's change does not follow the local base snapshot, the node sends that peer the rank of that snapshot. The
-//! base snapshot with the higher rank wins.
+//! When the replica has refused a peer's change as late, this module sends that peer the [`Rank`] of the local base
+//! snapshot. A node that receives a higher rank than its own fetches the document, with the other base snapshot. A node
+//! that receives a lower one replies with its own rank.
+//!
+//! `replication::recovery::late` then takes the fetched base snapshot in.
 
 use super::send::send_history;
 use crate::documents::{Document, DocumentId};

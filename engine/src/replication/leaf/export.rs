@@ -1,4 +1,4 @@
-//! Finds the changes that the other side of a leaf's sync lacks. Runs off the engine's task.
+//! Finds the changes that the other side of a leaf's sync lacks. The driver runs it on any thread.
 //!
 //! To sync a document, the receiver describes what it has in a [`Holding`], and the sender answers with an [`Export`]
 //! of the rest.

@@ -1,15 +1,24 @@
-//! Admits remote changes by their metadata. Content is verified on the next read.
+//! Admits a peer's changes by their metadata. Their operations are verified when the content is next needed.
 //!
-//! The [gate](crate::documents::gate) judges a change by its ancestors. The log in memory may begin at a base snapshot
-//! or a snapshot, and so lack some of them. A change therefore takes one of several [routes](AdmissionRoute).
+//! The [gate](crate::documents::gate) judges a change by its ancestors. Each change has one of these outcomes:
 //!
-//! A change that is refused or dropped here is not acknowledged. Its sender still has it, and repair offers it again.
+//! | The change | is | and its sender |
+//! |---|---|---|
+//! | passes the gate | stored | gets an acknowledgement |
+//! | fails the gate | stored in quarantine, without effect on the value | gets an acknowledgement |
+//! | is stored already | ignored | gets an acknowledgement |
+//! | lacks a dependency | kept in memory, as an [orphan](super::orphans) | is asked for the dependency |
+//! | needs trimmed history, and so is late | refused: not stored | learns the rank of the base snapshot |
 //!
-//! The two beginnings differ. Changes before a snapshot are still on disk, so the document can load them. Changes
-//! before a base snapshot are trimmed, so a change that needs them is late, and is refused.
+//! A refused change is not acknowledged. Its sender still has it, and repair offers it again. A leaf's change is
+//! refused where a member's would be quarantined.
 //!
-//! An [orphan](super::orphans) waits in memory. Each change that its document stores puts it back into the queue,
-//! without its sender and with the origin of that change.
+//! The log in memory may lack the ancestors that the gate needs, so each change first gets an [`AdmissionRoute`]. If
+//! the log begins at a snapshot, the earlier changes are still on disk, and the document loads them. If it begins at a
+//! base snapshot, they are trimmed.
+//!
+//! Each change that a document stores puts its orphans back into the queue. They then have no sender, and take the
+//! [`Origin`] of that change: a push, a repair or a leaf.
 
 use super::Documents;
 use super::document::OpenDocument;

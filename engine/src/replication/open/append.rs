@@ -1,9 +1,10 @@
-//! Appends a change to a document's log, and stages the document's next record.
+//! Appends a change to a document's log, and stages the document's next index record.
 //!
 //! The caller takes two steps, between which it can compute the value to store with the change:
 //!
-//! 1. `append` adds the change to the log and to the open batch, and gives the open document its next record.
-//! 2. `stage_appended` adds that record to the same batch. The index shows it once that is durable.
+//! 1. `append` adds the change to the log and to the next batch, and gives the document in memory its next index
+//!    record.
+//! 2. `stage_appended` adds that row to the same batch. The index shows it once that is durable.
 //!
 //! Of two changes with the same actor and sequence number, the one with the lower hash displaces the other into
 //! quarantine.

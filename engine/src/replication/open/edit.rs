@@ -3,8 +3,9 @@
 //!
 //! 1. `answer_to_retry` recognises a request that the document already holds, which skips to the last step.
 //! 2. `check_edit` tests the preconditions.
-//! 3. `edit` creates the changes, and usually applies them to the content.
-//! 4. `check_own` validates each change before it is appended. `apply_later` then queues an unapplied one.
+//! 3. `edit` creates the changes, and applies them to the content. It leaves out applying a change that would take
+//!    long.
+//! 4. `check_own` validates each change before it is appended. `apply_later` then leaves an unapplied one to a job.
 //! 5. `answer_when_durable` releases the answer after the fsync.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

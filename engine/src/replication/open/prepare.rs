@@ -1,4 +1,4 @@
-//! Moves the slow part of an edit or read into a job, so that a large document delays no other request.
+//! Moves the slow part of an edit or read into a job, so that it delays no request for another document.
 //!
 //! The job changes no value and decides nothing. The request stays first in its queue, and is then served as usual,
 //! with what the job has prepared. If the log has grown meanwhile, that is discarded. Incoming changes wait for the job,

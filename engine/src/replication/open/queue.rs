@@ -8,7 +8,7 @@
 //! | [`Incoming`] | the log is loaded |
 //! | [`Task`] | no write, load or job of the document is in flight |
 //!
-//! Work can pass from queue to queue. A purge must also cover the actors of replayed edits, which only the content
+//! Work can pass from queue to queue. A purge must also record the actors of replayed changes, which only the content
 //! names. If there may be any, [`Task::Purge`] queues a [`Waiter::Purge`], which reads them and queues the task again.
 
 use std::collections::BTreeSet;
@@ -45,7 +45,7 @@ pub(crate) enum Waiter {
         /// The changes to report on. They are known once the log is reloaded.
         tried: Vec<ChangeHash>,
     },
-    /// Replays the unplaced edit of this number, or compares it with the document again.
+    /// Replays the pending entry of this number, or compares a listed one with the document again.
     Unplaced(u64),
     /// Copies the list of [replayed](super::replays) changes out of the content. A causal token may wait for one.
     NoteReplays,

@@ -1,7 +1,8 @@
 //! Decides which lifetime a local edit records. `docs/decisions/expiry.md` states the laws.
 //!
 //! A *lifetime* is a time to live as a change stores it. For example, a PUT asks for 60 s, and a patch without a TTL
-//! follows 20 s later. The patch records 40 s in `ttl_ms` and 60 s in `full_ms`, and names the PUT in `keeps`.
+//! follows 20 s later. The patch records 40 s in `ttl_ms`, 60 s in `full_ms`, and the beginning of the PUT's hash in
+//! `keeps`.
 //!
 //! [`countdowns`](crate::replication::store::countdowns) derives the document's deadline from its lifetimes.
 

@@ -1,13 +1,15 @@
-//! Remembers which late changes of a document were [replayed](crate::documents::replay).
+//! Remembers which late changes of a document were replayed. The [replay itself](crate::replication::recovery) is
+//! elsewhere.
 //!
-//! A replay writes a late edit again as a new change, so the original never enters the log. Two callers still need to
-//! know of it: a causal token that waits for the original, and a purge, which must also cover the original's actor.
+//! A replay is a new change, so the late change never enters the log. Two callers still need to know of it: a causal
+//! token that waits for the late change, and a purge, which must also record that change's actor.
 //!
-//! Only the content records replays, and it is costly to load. So the answer is kept beside the log:
+//! Only the content has the replay records that name it, and content is costly to load. So the answer is kept beside
+//! the log:
 //!
 //! 1. `want_replays` queues a [`Waiter::NoteReplays`], which loads the content.
-//! 2. `note_replays` serves that waiter, and copies the replays out of the content.
-//! 3. `replayed` answers from the copy. Once the log has grown, `want_replays` renews it.
+//! 2. `note_replays` serves that waiter, and remembers the late changes that the content names.
+//! 3. `replayed` answers from that memory. Once the log has grown, `want_replays` renews it.
 
 use super::Documents;
 use super::document::OpenDocument;

@@ -6,11 +6,11 @@
 //! | To | Call |
 //! |---|---|
 //! | remove the document | `clear` and `remove_record`; `on_removed` follows when that is durable |
-//! | replace its log | `begin_rewrite` while the new log is built; then `clear`, write the rows and stage the record |
+//! | replace its log | `begin_rewrite` while the new log is built; then `clear`, write the rows and stage the index record |
 //! | trim it | `replace_with_base` |
 //!
-//! A record's `changes` counts all changes, including the `base.changes` that are trimmed. `open.reset()` discards what
-//! is loaded of a document, so that the next request reads its rows again.
+//! An index record's `changes` counts all changes, including the `base.changes` that are trimmed. `open.reset()`
+//! discards what is loaded of a document, so that the next request reads its rows again.
 
 use std::collections::VecDeque;
 
@@ -29,7 +29,7 @@ use crate::storage::Write;
 pub(crate) enum Clearance {
     /// The new log has all its writes.
     Covered,
-    /// These rows keep it verbatim, beside an unplaced edit.
+    /// These rows keep it verbatim, beside the entry of its late edits.
     Kept(Vec<Write>),
     /// A delete has seen what the new log lacks, and the cluster has purged the document.
     Purged,

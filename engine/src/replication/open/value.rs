@@ -9,8 +9,9 @@
 //! | with a peer's change that creates the document | `value_after_admission`, then `replace_value` |
 //! | later, at the driver's request, once the document is quiet | `store_value` |
 //!
-//! Every write of a record comes with a new value or with the removal of the old one. Batches become durable in order,
-//! and a refused batch takes all later ones with it. So a durable value always belongs to the durable record.
+//! Every write of an index record comes with a new value or with the removal of the old one. Batches become durable in
+//! order, and a refused batch takes all later ones with it. So a durable value always belongs to the durable index
+//! record.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,6 +1,6 @@
 //! One document's stored log, which the driver reads without the engine.
 //!
-//! The engine copies the document's record into a [`StoredDocument`]. Its methods read the rows through a [`Scan`], so
+//! The engine copies a document's index record into a [`StoredDocument`]. Its methods read rows through a [`Scan`], so
 //! they can run on any thread. This file reads logs and content. Three modules add the methods that build on those:
 //! [`automerge_file`](super::automerge_file), and the parts `rebase` and `leaf`.
 

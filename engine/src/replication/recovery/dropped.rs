@@ -1,5 +1,8 @@
-//! Remembers the latest changes that rebuilds have dropped, because a request can wait for `w` meanwhile. Its causal token
-//! must still name its own change or, if it was a retry, the changes that its server had merged.
+//! Remembers the latest changes that rebuilds have taken out of their logs, for the requests that have written them.
+//!
+//! A request that waits for replicas gets its causal token only with its answer, and a rebuild can come first. The
+//! token must still name the request's change, which the log then lacks. For a retry, which has written no change, it
+//! names the heads that the log had.
 
 use std::collections::VecDeque;
 

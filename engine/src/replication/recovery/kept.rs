@@ -1,7 +1,7 @@
 //! Keeps the old log that a rebuild has replaced, verbatim, until each of its writes is present, replayed or dismissed.
 //!
 //! The batch of a [rebuild](super::rebuild) moves the rows to other keys, so they take no more room than before. Each
-//! old log belongs to an [unplaced edit](super::unplaced), which an operator can see, and goes with it.
+//! old log belongs to an [entry](super::unplaced), which an operator can see, and is removed with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,8 +1,16 @@
-//! Handles changes and base snapshots that conflict with trimmed or purged history.
+//! Takes in a peer's base snapshot, and refuses the changes of purged documents.
 //!
-//! A node refuses a change that does not follow its base snapshot, and replies with its
-//! [`Rank`](crate::replication::Rank). The lower-ranked node adopts the other's base snapshot. Ranks only rise, so they
-//! converge. Equal base snapshots admit the same changes.
+//! A repair or a leaf's pull brings a base snapshot in parts, and [`Bases`] collects them. Once it is whole:
+//!
+//! | The base snapshot | This node |
+//! |---|---|
+//! | has a purged actor | refuses it, because it would bring a deleted document back |
+//! | replaces only changes that this node has | ignores it, unless it ranks higher and the peer has refused a change as late |
+//! | ranks higher than the local one | queues a [rebuild](super::rebuild) of the log on it |
+//! | does not rank higher | refuses it as late, so that the peer fetches the local one |
+//!
+//! A node only ever moves to a higher [`Rank`](crate::replication::Rank). So nodes that refuse each other's changes end
+//! with the same base snapshot, and then admit the same changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

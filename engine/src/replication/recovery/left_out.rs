@@ -1,6 +1,6 @@
-//! Describes what a [rebuild](super::rebuild) has left out of the new log, as an [unplaced edit](super::unplaced).
+//! Describes what a [rebuild](super::rebuild) has left out of the new log, as a [pending entry](super::unplaced).
 //!
-//! The description decides nothing about the merge, which the replay does from the [kept](super::kept) log. It has what
+//! The description decides nothing about the merge, which the replay does from the [old log](super::kept). It has what
 //! an operator needs if that fails, and what requests need meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};

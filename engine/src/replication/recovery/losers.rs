@@ -1,6 +1,8 @@
-//! Lists the writes that had lost a conflict in a version that cannot be merged.
+//! Lists the values that lose a conflict in an old log, so that an unplaced edit does not hide them.
 //!
-//! An entry shows one value for each field, so the losing writes need versions of their own.
+//! An entry shows the document as JSON, with one value for each field. Suppose that `city` has the conflict of
+//! `"Leeds"` and `"York"` in the old log, and that `"York"` wins. If the document is listed, one entry has it with
+//! `"York"`, and another entry before that has the same document with `"Leeds"`.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -2,8 +2,8 @@
 //!
 //! | Cause | The new log has | The other changes |
 //! |---|---|---|
-//! | a peer's base snapshot | that base snapshot, and the changes that follow it | become [unplaced](super::unplaced) edits |
-//! | purged actors | the changes that do not depend on them | become unplaced edits |
+//! | a peer's base snapshot | that base snapshot, and the changes that follow it | become a [pending entry](super::unplaced), and await their replay |
+//! | purged actors | the changes that do not depend on them | become a pending entry too |
 //! | damage | the changes whose ancestors are intact | are admitted again once peers have sent the [missing ones](super::damage) |
 //! | a leaf's discard | nothing | become a refused change, as far as they are the leaf's own |
 //!

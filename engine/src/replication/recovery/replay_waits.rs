@@ -4,8 +4,8 @@
 //! writes that this server has acknowledged.
 //!
 //! The replay normally follows a full sync. That can take long, or never end in a partition. So after [`WAIT_MAX`] a
-//! request makes the server replay on what it holds. The result merges with the rest like any concurrent write.
-//! Once a replay has begun, requests wait until its last [slice](crate::documents::replay).
+//! request makes the server replay on what it holds. The changes that it still lacks later merge with the replay, as
+//! with any concurrent write. Once a replay has begun, requests wait until its last [slice](super::unplaced).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::time::Instant;
 /// It counts from the rebuild. The rest of the document usually arrives well within it.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// The documents with pending unplaced edits of this server.
+/// The documents with pending late edits of this server.
 #[derive(Debug, Default)]
 pub(super) struct ReplayWaits {
     documents: BTreeMap<DocumentId, ReplayWait>,

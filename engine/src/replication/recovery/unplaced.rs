@@ -1,22 +1,53 @@
-//! The edits that build on trimmed or purged history, from their rebuild until each is replayed or dismissed.
+//! The list of late edits, from their rebuild until each is replayed or dismissed.
+//!
+//! An *entry* has the late edits of one document. It is *pending* until this node has tried to replay them. Only what
+//! is left then is an *unplaced edit*, which is listed for an operator. This module and its types hold both kinds.
 //!
 //! ```text
-//!  rebuild --> pending --full sync--> load the old log ---> replay a slice --> removed
-//!               |  ^                                          |     ^    |        ^
-//!               '--' wait for the author                      '-----'    '---> listed
-//!                                                          once it is durable
+//!                   full sync            all replayed
+//! rebuild --> pending -------> replay ------------------> removed
+//!                                |                           ^
+//!                                | something is left         | applied or dismissed
+//!                                `------------------> listed as unplaced
 //! ```
+//!
+//! A long replay writes its changes in several *slices*. Each waits until the one before it is durable, as does each
+//! new state of an entry. Requests for the document [wait](super::replay_waits) for the replay of this node's own
+//! edits.
+//!
+//! # Which node replays
+//!
+//! An old log can also have late changes that other nodes have written. If every node that holds one replayed it at
+//! once, all would write it, so its author goes first:
+//!
+//! | The entry has | A server replays | A leaf replays |
+//! |---|---|---|
+//! | changes of this node | all changes, after one full sync | the changes up to its own last one |
+//! | only changes of others | what is still missing after three more syncs, if the document exists | nothing |
+//!
+//! Another node's increment could count twice. A leaf never replays one. A server does so only if all members run a
+//! release that recognises the replay, and the change is not from release 0.1.0.
+//!
+//! # What goes to an operator
+//!
+//! | An entry lists | If |
+//! |---|---|
+//! | the whole document | the old log is damaged or too large to keep, or this node has itself trimmed changes that the cluster lacks |
+//! | the whole document | the cluster has purged the edited document, or has deleted it and the edit may not revive it |
+//! | a delete | it loses against the cluster's edits |
+//! | the fields of one change | its replay would exceed the size of a change |
+//! | the fields of one change | this node may not replay it; they leave the list when its author's replay arrives |
+//!
+//! An edit may not revive a system record, nor an expired document that it has not renewed.
+//! `docs/reference/recovery.md` has the rarer cases.
+//!
+//! # Parts
 //!
 //! | Module | Job |
 //! |---|---|
 //! | [`entry`] | one entry and its row |
-//! | [`placement`] | decides an entry's next step, and what this node may write |
-//! | [`legacy`] | finishes the replays that earlier releases have left pending |
-//!
-//! A long replay writes its changes in several slices. Each waits until the one before it is durable.
-//!
-//! A new state of an entry takes effect once it is durable. Meanwhile, requests for its document
-//! [wait](super::replay_waits) if the entry has edits of this node.
+//! | [`placement`] | applies these rules to a whole entry; `documents::automerge::replay::fate` applies them to each change |
+//! | [`legacy`] | finishes the replays that releases 0.1.1 and 0.1.2 have left pending |
 
 pub(super) mod entry;
 mod legacy;

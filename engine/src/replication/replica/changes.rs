@@ -1,10 +1,12 @@
-//! The three ways into a log: a peer's change, a client's edit, and a replay. All end in [`Replica::append`].
+//! The ways into a log. All end in [`Replica::append`], and all that this node writes passes `make_edit` first.
 //!
 //! | Way | Entry point | Then |
 //! |---|---|---|
 //! | a peer's change | `admit` | `append`, unless the change is refused or must wait |
-//! | a client's edit | `perform_edit` | `make_checked_edit`, `make_edit` and `append` |
-//! | a replay | `replay_unplaced` | `make_edit` and `append`, for each step |
+//! | a client's edit | `perform_edit` | `make_checked_edit` and `make_edit` |
+//! | a key record, or an edit with an outdated base | `perform_edit` | [`drafts`](super::drafts) and `make_edit` |
+//! | the replay of late edits | `replay_unplaced` | `make_edit`, for each change that it writes |
+//! | a [correction](super::corrections) | `correct` | `make_edit` |
 
 use std::sync::Arc;
 
@@ -289,7 +291,7 @@ impl<D: Document> Replica<D> {
         peers_understand && leaves_deadline_alone && !is_system(document.collection())
     }
 
-    /// Takes the next step of an unplaced edit, which may be a slice of its replay.
+    /// Takes the next step of an entry of late edits, which may be a slice of its replay.
     pub(super) fn replay_unplaced(&mut self, key: DocKey, number: u64, now: Instant, stats: &mut Stats) {
         let replays_by_key = self.replays_by_key;
         let (recovery, mut cx) = self.recovery();

@@ -1,8 +1,12 @@
 //! Writes a document's [corrections](Correction) before a request sees it.
 //!
-//! A client that retries a request on a second server can have it applied twice, so that an appended element shows
-//! twice after the merge. A correction is an ordinary edit that removes the duplicate. It can also repeat a delete
-//! that such an edit has undone.
+//! Two servers can each apply one request, because its client has retried it or because both have replayed it. An
+//! appended element can then show twice after the merge. A correction is a change that removes such a duplicate, or
+//! repeats a delete that such a change has undone.
+//!
+//! Any node that finds a correction due writes it, so several may write the same one. A leaf corrects only its own
+//! requests. The node looks before each read or edit that uses the content. If a delete was undone, it looks at once,
+//! because lists and feeds would show the document meanwhile.
 
 use super::Replica;
 use super::changes::EditInput;

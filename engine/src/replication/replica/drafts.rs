@@ -1,5 +1,8 @@
-//! Writes the changes of a request that no ordinary edit can express: the record of its idempotency key, and the replay
-//! of its edit of an earlier version. Their operations are computed for the present content, and passed as a plan.
+//! Writes the two changes of a request that no ordinary edit can express.
+//!
+//! A *key record* is a change that only stores the request's idempotency key. The other change replays the request's
+//! edit of an [earlier version](crate::replication::rebase). The operations of both are computed for the present
+//! document, and passed to `make_edit` as a plan.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -37,7 +37,7 @@ pub(super) enum Work<D> {
     Trim(u64, Box<Trimmer<D>>, Vec<(Bytes, Bytes)>),
     /// Builds the log that replaces a document's rows.
     Rebuild(Box<Rebuild>),
-    /// Prepares the replay of the unplaced edit with this number.
+    /// Prepares the replay of the pending entry with this number.
     OpenKept(u64, Box<OpenKept>),
     /// Compares what a read has returned with these stored rows.
     Scrub(Box<Reading>, Vec<(Bytes, Bytes)>),

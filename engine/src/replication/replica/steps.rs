@@ -112,8 +112,8 @@ impl<D: Document> Replica<D> {
             }
             Waiter::Review { id, review, tried, .. } => self.open.end_review(&mut self.store, key, id, review, &tried),
             Waiter::Unplaced(number) => self.replay_unplaced(key, number, now, stats),
-            // A replay repeats a late change under another actor, and only the content names the original. Copy those
-            // names out, for a later purge and for the causal tokens that wait for an original.
+            // A replay repeats a late change under another actor, and only the content names the late one. Copy those
+            // names out, for a later purge and for the causal tokens that wait for a late change.
             Waiter::NoteReplays => {
                 self.open.note_replays(&key);
                 self.retained.flag_replays(&mut self.store, &self.open, key);

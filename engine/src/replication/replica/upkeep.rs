@@ -1,7 +1,8 @@
 //! What the engine's retention protocol may ask of a replica, and tell it.
 //!
-//! Most methods delegate to two parts: `retained` drops old history, and `recovery` replays late edits and heals
-//! damage. Both only queue work for a document, so a method then calls `advance` to process that document's queues.
+//! Most methods delegate to two parts. `retention`, which is the field `retained`, drops old history. `recovery`
+//! replays late edits and heals damage. Both only queue work for a document, so a method then calls `advance` to
+//! process that document's queues.
 //!
 //! The engine drives two cycles:
 //!

@@ -1,7 +1,12 @@
 //! Decides when a document may have a stored value.
 //!
+//! A driver serves a stored value without the engine, so the engine must have no reason to refuse or delay a read.
+//! Recovery therefore forbids one while damage hides the document, and while requests wait for its replay. Deleted
+//! documents and system records have none either.
+//!
 //! After `keep_values`, a document gets a stored value in two ways: `value_with` supplies it for the batch of a change,
-//! and `store_value` adds it later.
+//! and `store_value` adds it later. A peer's change that may need a correction only removes the stored value, so the
+//! next read goes through the engine.
 
 use bytes::Bytes;
 

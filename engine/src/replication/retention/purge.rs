@@ -1,4 +1,4 @@
-//! Removes old tombstones and prevents resurrection.
+//! Removes old tombstones, and keeps their documents from returning.
 //!
 //! A purge records the document's [actors](super::actors). Changes by these *purged actors* are never admitted. A node
 //! that holds one drops it and its descendants.
@@ -9,18 +9,18 @@
 //! | Number | Once it is in the set |
 //! |---|---|
 //! | the actor's own | the actor's document is purged |
-//! | its [`end_of`] marker | no more of its changes will arrive, so causal tokens stop waiting for them |
-//! | its [`flag_of`] marker | its document has replayed late edits, so a purge must load the content |
+//! | its [end](end_of) | no more of its changes will arrive, so causal tokens stop waiting for them |
+//! | its [flag](flag_of) | its document has replayed late edits, so a purge must load the content |
 //!
-//! For example, a server returns with a late edit by actor A, which is replayed into a document of actor B:
+//! For example, a server returns with a late change by actor 7, and replays it into a document of actor 100:
 //!
-//! 1. Only the content names A. A itself must not be purged yet, or a node that lacks the replay would answer a causal
-//!    token that names A.
-//! 2. A client deletes the document. [`Retained::flag_replays`] adds B's flag to the set.
-//! 3. The tombstone passes its retention. [`Retained::purge_tombstone`] sees the flag, loads the content, and adds B, A
-//!    and A's end. The token is thus still answered.
-//! 4. A disk with A's changes is restored. A is purged, so the document does not return. A's end tells that node to
-//!    list the changes as unplaced edits: the cluster has never held them, and the replay may have covered only some.
+//! 1. Only the content names actor 7. It must not be purged yet. A causal token does not wait for a purged actor, so a
+//!    node that lacks the replay would serve the token's client without the edit.
+//! 2. A client deletes the document. [`Retained::flag_replays`] adds the flag of 100 to the set.
+//! 3. The tombstone passes its retention. [`Retained::purge_tombstone`] sees the flag, loads the content, and adds 100,
+//!    7 and the end of 7. A token that names the late change thus does not wait for ever.
+//! 4. A disk with changes of actor 7 is restored. That actor is purged, so the document does not return. Its end tells
+//!    the node to list them as unplaced edits: the cluster has never held them, and may have replayed only some.
 
 use std::collections::BTreeSet;
 

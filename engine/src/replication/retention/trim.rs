@@ -7,11 +7,13 @@
 //! 2. Apply each page, cut below the counters of all later pages, and store a base snapshot.
 //!
 //! A change numbers its operations upwards from the greatest counter among its ancestors, so it builds on that counter.
-//! A low counter late in the log therefore reveals a change that is concurrent with early ones. The sweep that starts
-//! trims keeps its backoff in the document's `lengths`.
+//! A low counter late in the log therefore reveals a change that is concurrent with early ones.
 //!
 //! For example, the first page has the counters 1 to 100, and a change of the second builds on 60. The base snapshot
 //! after the first page then replaces only changes whose counters are below 60.
+//!
+//! Such a change can make a trim fruitless. The document's entry in `lengths` counts these trims, so that the sweep
+//! waits longer after each.
 //!
 //! One trim runs at a time. After `start_trim`, each page takes these steps:
 //!

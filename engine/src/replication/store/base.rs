@@ -1,7 +1,8 @@
 //! A *base snapshot* replaces a document's trimmed changes.
 //!
 //! Two nodes may trim a document differently. Each [`Base`] therefore has a *rank*, by which all nodes order them
-//! alike.
+//! alike. The one that replaces more changes ranks higher, and a checksum breaks ties. A log that was never trimmed
+//! ranks lowest.
 //!
 //! A base snapshot is encoded and split into parts. They occupy the rows just before the first retained change, so
 //! loads and repairs handle them like changes. Each part has this form:

@@ -67,9 +67,9 @@ pub(crate) enum Completion {
     Trimmed { key: DocKey, base: Rank },
     /// The batch writes the ranges of purged actors that begin at `firsts`.
     Purged { scope: Scope, firsts: Vec<u128> },
-    /// The batch updates an unplaced edit.
+    /// The batch updates an entry of late edits.
     Unplaced { number: u64 },
-    /// The batch holds a slice of a long replay of the unplaced edit `number`. The replay resumes afterwards.
+    /// The batch holds a slice of a long replay of the pending entry `number`. The replay resumes afterwards.
     Slice { key: DocKey, number: u64 },
     /// The batch updates the row that lists a document as damaged.
     Damage { key: DocKey },

@@ -1,6 +1,6 @@
 //! The in-memory index of durable state.
 //!
-//! It holds the record of each document: its heads, its counts, and the sequence number of its latest update.
+//! It holds the *index record* of each document: its heads, its counts, and the index position of its latest update.
 //!
 //! A document takes about 135 bytes. A name of more than 22 bytes, several heads, a base snapshot and quarantined
 //! changes cost extra. No update copies or moves more than a fixed number of entries, and a removal frees its share at
@@ -8,9 +8,9 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`entries`], [`records`] | hold each record in a numbered slot |
+//! | [`entries`], [`records`] | store each index record under a number |
 //! | [`order`], [`sort`] | keep sets of those numbers sorted, and sort them at the start |
-//! | [`catalog`] | finds records by key, name and sequence number |
+//! | [`catalog`] | finds them by key, name and index position |
 //! | [`deadlines`] | finds the documents that expire next |
 //! | [`unsettled`] | takes the latest changes out of a root |
 //!
@@ -19,9 +19,9 @@
 //! Clients call a document's name its key. Here, its key is a [`DocKey`]: a hash of its scope, followed by a hash of
 //! the name.
 //!
-//! The change feed is the records in the order of their sequence numbers. Purging a tombstone takes a delete out of it,
-//! so the feed is complete only after `feed_start`. If a peer's purge removes a document that is still live here,
-//! readers have seen no delete at all, so `dropped` keeps one for them.
+//! The change feed lists the documents by their index positions. Purging a tombstone takes a delete out of it, so the
+//! feed is complete only after `feed_start`. If a peer's purge removes a document that is not deleted here, readers
+//! have seen no delete at all, so `dropped` keeps one for them.
 
 mod catalog;
 mod deadlines;

@@ -33,9 +33,9 @@ pub(crate) const PURGED: &[u8] = b"purged/";
 /// For each document that is long enough to trim, its number of changes at earlier index positions. This turns a
 /// stable position into a number of changes to trim.
 pub(crate) const PAST_LENGTHS: &[u8] = b"marks/";
-/// One row for each unplaced edit.
+/// One row for each entry of late edits, pending or listed as unplaced.
 pub(crate) const UNPLACED: &[u8] = b"unplaced/";
-/// The rows of the old log of each unplaced edit. The prefix sorts after all that a start reads.
+/// The rows of the old log of each such entry. The prefix sorts after all that a start reads.
 pub(crate) const KEPT: &[u8] = b"was/";
 /// Where release 0.1.2 would continue a replay. This release only removes such rows.
 pub(crate) const PAUSED: &[u8] = b"paused/";

@@ -117,7 +117,7 @@ pub(crate) enum LoadPurpose {
     Salvage(DocKey),
     /// The rows of a log that is being rebuilt.
     Rebuild(DocKey),
-    /// The old log of the unplaced edit with this number.
+    /// The old log of the pending entry with this number.
     Kept(DocKey, u64),
     /// Changes for the repair response of this number.
     Serve(u64),

@@ -4,7 +4,7 @@
 //! version (1) | flags (1) | binding (8) | compact JSON
 //! ```
 //!
-//! `binding` is a hash of the record for which the value was computed. The engine removes a value whenever it
+//! `binding` is a hash of the index record for which the value was computed. The engine removes a value whenever it
 //! outdates it, so the binding is a second guard: it also holds if a driver writes for a while without keeping values.
 
 use std::fmt;

@@ -1,17 +1,17 @@
 //! Edits that could not be merged, and wait for an operator to apply or dismiss them.
 //!
-//! A server lists the late edits that it could not replay. A leaf lists the changes that its cluster has refused. Each
-//! is an [`EditList`], and this module resolves the entries of both.
+//! A server lists the late edits that it could not replay, as *unplaced edits*. A leaf lists those too, with the
+//! changes that its cluster has not accepted, as *refused changes*. Each list is an [`EditList`], and this module
+//! resolves the entries of both.
 //!
 //! An entry leaves its list only after its write is durable. Applying it again after a crash adds nothing twice.
 //!
-//! Applying is a merge: the write carries the entry's *horizon*, and overwrites nothing that came after the listing.
+//! Applying is a merge. An entry has a *horizon*, which names the writes that the document held when the entry was
+//! listed. Applying overwrites no later ones.
 //!
-//! An entry's *additions* are its increments and appends. Applying repeats them as such, because writing their results
-//! would erase what other writers have added since.
-//!
-//! Applying an entry with additions takes three steps: check that the document lacks them, write the rest of the entry,
-//! and then write the additions. Any other entry needs only the second step.
+//! The *additions* of a refused change are its increments and appends. Applying repeats them as such, because writing
+//! their results would erase what other writers have added since. That takes three steps: check that the document lacks
+//! them, write the rest of the entry, and then write the additions. Any other entry needs only the second step.
 
 mod additions;
 

@@ -1,14 +1,15 @@
 //! The one path by which a caller writes documents.
 //!
-//! ```text
-//! rights -> holdings -> schema and quota -> deadline -> the engine, or a dry run -> audit -> the wait of a leaf
-//! ```
+//! 1. Check the caller's rights, and that this server stores the document (`holdings`).
+//! 2. Check the schema and the quotas, if there are any. [`rules`](super::rules) computes the result of the edit on
+//!    plain JSON for that, before the engine makes the same edit.
+//! 3. Choose the time to live: the request's, or the collection's default.
+//! 4. Pass the edit to the engine, through the node's `Handle`. A dry run only predicts the outcome.
+//! 5. Write the audit entry.
+//! 6. On a leaf, a write that asks for replicas waits until the cluster holds it.
 //!
 //! A rule that refuses a write belongs in `DocumentWriter::admit`. If it needs the result of the write, it belongs in
-//! [`rules`](super::rules). A leaf pushes finished changes, so the hub checks only `check_right` and those rules.
-//!
-//! *Holdings* checks that this server holds the document. The *hub* is the part of a cluster server that serves leaves.
-//! On a leaf, a write that asks for replicas waits for the cluster instead.
+//! `rules`. A leaf pushes finished changes, so its server checks only `check_right` and those rules.
 
 use std::sync::Arc;
 

@@ -83,7 +83,7 @@ impl Leaving {
 
     /// Whether data would be lost if this server retired now.
     fn holds_last_copy(&self, engine: &ServerEngine, now: Instant) -> bool {
-        // Unplaced edits are not replicated, so equal roots do not cover them.
+        // Pending and unplaced edits are not replicated, so equal roots say nothing about them.
         let has_unplaced = !engine.is_last_member() && engine.history_status(now).unplaced > 0;
         // The other members have left meanwhile.
         let is_left_over = self.draining.is_some() && engine.is_last_member();

@@ -5,13 +5,13 @@
 //!
 //! - A read has missed the stored value, and [records](StoredValues::record_miss) the document.
 //! - A throttled scan follows the change feed two seconds behind. A document that is edited again moves ahead in the
-//!   feed, so the scan meets only quiet ones.
+//!   feed, so the scan meets only those that have not changed for two seconds.
 //!
 //! Both hand documents to the engine in groups, so that their values share one commit.
 //!
-//! A large value is stored only for a *settled* document, whose last change is a minute old or precedes the start.
-//! Otherwise each small edit would write the whole document. The scan has passed the document by then, so only a later
-//! read stores its value. Only a document that was never edited gets its large value at once, from its first read.
+//! A large value is stored only if its document's last change is a minute old or precedes the start. Otherwise each
+//! small edit would write the whole document. The scan has passed the document by then, so only a later read stores its
+//! value. Only a document that was never edited gets its large value at once, from its first read.
 //!
 //! The scan gives way while documents change: its work would compete with theirs, and much of it would soon be outdated.
 

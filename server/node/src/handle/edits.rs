@@ -1,10 +1,11 @@
 //! Sends a single edit to the driver, and waits for its outcome.
 //!
 //! The driver has two inputs for this. Its *commands* keep their order with reads and queries, but carry no option
-//! except the editor. Its *queue of edits* carries all options. A [`Submission`] chooses between them.
+//! except the editor, which is the user to name in the change. Its *queue of edits* carries all options. A
+//! [`Submission`] chooses between them.
 //!
-//! A response needs a signed causal token that *covers* the request's edits, which means that it names them. The
-//! request's [`CausalContext`] collects the edits for that. For the first one, the driver can sign the token at once.
+//! A response needs a signed causal token that names the request's edits. The request's [`CausalContext`] collects the
+//! edits for that. For the first one, the driver can sign the token at once.
 
 use knot_engine::causal::CausalToken;
 use knot_engine::documents::Editor;

@@ -1,8 +1,8 @@
 //! Positions in this server's change feed.
 //!
-//! A restored server reuses sequence numbers, so a position also names the run (process lifetime) that assigned the
-//! number. Runs are stored with the documents, which keeps both consistent in a backup. A restored server thus knows
-//! how much of each earlier run it holds.
+//! A restored server reuses the engine's index positions, so a position in the feed also names the run (process
+//! lifetime) that assigned the number. Runs are stored with the documents, which keeps both consistent in a backup. A
+//! restored server thus knows how much of each earlier run it holds.
 //!
 //! For example, run A assigns the numbers 1 to 100, and a backup is taken at 60. After a restore, run B begins at 61. A
 //! reader at `A-50` can resume. A reader at `A-80` has seen updates that the server has lost, and must start over.

@@ -1,8 +1,11 @@
 //! Reads documents as JSON from the store, without the engine. `docs/decisions/stored-values.md` states the laws.
 //!
-//! The driver publishes through a [`ValuePublisher`] the sequence number that the engine's index has reached. A read
-//! takes a stored value up to that number, and otherwise asks the engine. The [backfill](super::backfill) then stores
-//! the missing value.
+//! The driver publishes through a [`ValuePublisher`] the index position that the engine has reached. A read takes a
+//! stored value up to that position, and otherwise asks the engine. The [backfill](super::backfill) then stores the
+//! missing value.
+//!
+//! This module checks nothing else. The engine removes a stored value with each change that outdates it, and stores
+//! none while reads must wait or fail, as `engine/src/replication/replica/values.rs` explains.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;

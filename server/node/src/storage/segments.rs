@@ -21,7 +21,7 @@
 //! | [`frame`], [`rows`], [`entry`], [`commit`] | the encoding of a commit |
 //! | [`segment`], [`manifest`], [`salt`] | the files, and the copies that let the store tell what damage has cost |
 //! | [`sorted`], [`index`], [`read`], [`values`] | finding and reading rows |
-//! | [`recovery`], [`replay`], [`loss`] | the start, and what replaces damaged rows |
+//! | [`recovery`], [`replay`], [`loss`] | the start, which reads the segments again, and what replaces damaged rows |
 //! | [`log`], [`health`], [`space`] | the open store: commits, checkpoints and the reserve |
 //! | [`compaction`], [`scrub`], [`maintenance`] | the background work |
 

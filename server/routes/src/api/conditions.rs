@@ -1,4 +1,5 @@
-//! Middleware for the routes of one record: a read gives its `ETag`, and a write honours `If-Match` and `If-None-Match`.
+//! Middleware for the routes of one record, such as a user: a read gives its `ETag`, and a write honours `If-Match` and
+//! `If-None-Match`. The [documents of applications](super::documents) handle these headers themselves.
 //!
 //! A read never answers 304. A response can hold more than its record, such as the state of a space.
 

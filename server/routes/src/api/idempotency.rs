@@ -1,4 +1,7 @@
-//! The `Idempotency-Key` header.
+//! Parses the `Idempotency-Key` header, which makes the retries of a write count once.
+//!
+//! The engine stores a hash of the key in the write's change, so every server that holds that change recognises a
+//! retry. Without the header, a retry is another request, and an increment then counts twice.
 
 use axum::http::HeaderMap;
 use knot_engine::documents::IdempotencyKey;

@@ -1,7 +1,7 @@
 //! This server's unplaced edits and damaged documents.
 //!
-//! An *unplaced edit* is one that could not be merged into its document. Both lists are local to this server, and
-//! number their entries from 1.
+//! An *unplaced edit* is a late edit that could not be replayed. Its list also shows those whose replay is still
+//! pending. Both lists are local to this server, and number their entries from 1.
 //!
 //! Cluster access reveals document names. Values and field names also require read access to the document.
 

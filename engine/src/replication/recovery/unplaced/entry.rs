@@ -1,4 +1,4 @@
-//! One unplaced edit, as it is stored.
+//! The late edits of one document, pending or listed as unplaced, as they are stored.
 //!
 //! Each release has added its fields at the end of the row, where earlier ones do not look. Such a field is skipped in
 //! its struct, and [`UnplacedEntry::read`] and [`UnplacedEntry::write`] handle it.

@@ -1,4 +1,14 @@
-//! One attempt to place a pending entry in its document: what to do next, and what this node may write.
+//! Decides the next step of a pending entry, and what this node may write. To *place* an entry is to replay it.
+//!
+//! [`next_step`] takes the first of these that applies:
+//!
+//! 1. If the present document has every late change or its replay, nothing is left to write.
+//! 2. If this node has no change of its own to replay, the entry waits for another sync, at most three times.
+//! 3. If the old log is usable, and the present document has the changes on which the late ones build, the replay runs.
+//! 4. Otherwise the whole entry is listed as unplaced.
+//!
+//! [`permit()`] tells the replay [whose changes it may write](super#which-node-replays), and whether they may revive
+//! a deleted document.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};

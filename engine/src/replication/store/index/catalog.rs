@@ -1,4 +1,4 @@
-//! Finds records by key, by name and by sequence number.
+//! Finds index records by key, by name and by index position.
 //!
 //! Each way to find a record is an [`Order`] of entry numbers, which the catalog keeps in step with the
 //! records.

@@ -1,4 +1,4 @@
-//! The fixed-size part of every record, in consecutively numbered slots.
+//! The fixed-size part of every index record, in consecutively numbered slots.
 //!
 //! The index keeps all records in memory, so their layout is compact.
 

@@ -1,4 +1,4 @@
-//! Stores records compactly, and in no order.
+//! Stores index records compactly, and in no order.
 //!
 //! The catalog keeps the sorted orders that find it.
 

@@ -1,7 +1,8 @@
 //! Applies the increments and appends of a refused change.
 //!
 //! The entry shows the leaf's total and its whole array. Writing those would erase what others have added since. So
-//! applying takes two steps: it writes the other fields, and then adds again what the leaf had added.
+//! applying checks that the document lacks the additions, writes the other fields, and then adds again what the leaf
+//! had added. A server's unplaced edits have no additions.
 
 use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_BYTES_MAX, DocumentId, Edit, IdempotencyKey, Ttl};
 use knot_engine::transfer::{Additions, Scan};

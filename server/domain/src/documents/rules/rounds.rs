@@ -1,7 +1,7 @@
 //! Writes the edits of one request under the *rules*: the collection's schema and the caller's quotas.
 //!
 //! A *round* locks some documents and the areas of their quotas, checks their edits, and writes them together. It ends
-//! before an edit whose verdict depends on the outcome of an earlier one: a second edit of a document, or an edit that
+//! before an edit whose check depends on the outcome of an earlier one: a second edit of a document, or an edit that
 //! seems to exceed a quota. Deletes have rounds of their own, which need no locks:
 //!
 //! ```text
@@ -10,8 +10,8 @@
 //!
 //! The option `recreates` lets a patch start from an empty value if its document is deleted.
 //!
-//! A round waits for copies of its edits only after it has released its locks: on a leaf for the cluster, and otherwise
-//! for replicas. An edit's *growth* is the documents and bytes that it adds to an area.
+//! A round waits for other servers to store its edits only after it has released its locks: on a leaf for the cluster,
+//! and otherwise for replicas. An edit's *growth* is the documents and bytes that it adds to an area.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

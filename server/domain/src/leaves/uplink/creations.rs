@@ -1,10 +1,10 @@
 //! Keeps an old copy of the leaf's folder from creating a document a second time.
 //!
 //! A pull can drop the change in which the leaf created a document, because the cluster has trimmed a document of the
-//! same name or purged its tombstone. The leaf then replays the creation as a new change. The document records that
-//! replay, but the record ends when the document is deleted and purged. The original change would then look new.
+//! same name or purged its tombstone. The leaf then replays the creation as a new change. The document remembers that
+//! replay, but only until it is deleted and purged. The dropped change would then look new.
 //!
-//! So the cluster also purges the actor of the original change, as a server does for its own replays:
+//! So the cluster also purges the actor of the dropped change, as a server does for its own replays:
 //!
 //! 1. Before it stores a pull, the leaf notes each unsent creation that the pull may drop.
 //! 2. Afterwards, and at the start of each session, it reports those that are gone from its logs.

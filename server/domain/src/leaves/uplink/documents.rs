@@ -18,6 +18,7 @@
 //! | Step | The server answers | The leaf |
 //! |---|---|---|
 //! | pull | with all missing changes | stores them; the document is now *current*, and goes on to the push |
+//! | pull | with a base snapshot first | stores it too, and replays its [late edits](crate::leaves#one-late-edit) before the push |
 //! | pull | that it was purged | discards it, or creates it again if the purge was of an earlier document |
 //! | push | that it has stored all | confirms the changes, which ends the document's sync |
 //! | push | with a refusal | discards it, once the other documents have had their turn |
@@ -322,7 +323,7 @@ impl<'a> Backlog<'a> {
                 self.on_failed_import(id, is_complete).await?;
             } else if let Some(next) = next {
                 sometimes!("pull resumed");
-                // A base can span several pulls, and the engine reassembles only a few at once. So finish this first.
+                // A base snapshot can span several pulls, and the engine reassembles few at once. So finish this first.
                 self.resume.insert(id.clone(), next);
                 self.add_first(id);
             } else {
@@ -404,7 +405,7 @@ impl<'a> Backlog<'a> {
     }
 
     /// Retries a pull that could not be stored. Unless the leaf's disk is full, the cause may last: a cluster that was
-    /// restored from a backup may never accept the leaf's base.
+    /// restored from a backup may never accept the leaf's base snapshot.
     async fn on_failed_import(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
         sometimes!("pull not stored");
         let is_full = self.store.handle().query(|engine, _| engine.is_disk_full()).await?;

@@ -1,8 +1,8 @@
-//! Lets a write on a leaf wait until the cluster holds it.
+//! Lets a write on a leaf wait until the cluster holds it. Its [`Receipt`] is unrelated to the receipts of retries.
 //!
-//! A change is *unsent* until a cluster server has confirmed it. The wait looks at the document after each *verdict*,
-//! in which the cluster confirms or refuses changes. It ends once nothing is unsent, or once two pushes of the document
-//! have been confirmed: the first may have begun before the write, but the second cannot.
+//! A change is *unsent* until a cluster server has confirmed it. The wait looks at the document each time that the
+//! cluster confirms or refuses changes. It ends once nothing is unsent, or once two pushes of the document have been
+//! confirmed: the first may have begun before the write, but the second cannot.
 
 use std::sync::Arc;
 

@@ -145,7 +145,7 @@ impl Monitor {
         }
     }
 
-    /// Updates the status with the number of unsent changes and unplaced edits.
+    /// Updates the status with the number of unsent changes and late edits.
     pub(crate) async fn count_waiting(&self) -> Result<(), Stopped> {
         let selection = self.state.selection();
         let status = self.status.clone();

@@ -36,8 +36,11 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 pub(super) fn operations() -> Vec<Operation> {
     vec![
-        post("/api/backup", TAG, "Stream a backup of this server", MANAGE, create).gives_as::<String>(MEDIA_TYPE),
+        post("/api/backup", TAG, "Stream a backup of this server", MANAGE, create)
+            .needs_every_permission()
+            .gives_as::<String>(MEDIA_TYPE),
         post("/api/restore", TAG, "Write saved documents and records", MANAGE, restore)
+            .needs_every_permission()
             .takes::<RestoreRequest>()
             .gives::<RestoreOutcome>(),
     ]

@@ -71,7 +71,9 @@ fn describe_operation(operation: &Operation, schemas: &mut SchemaGenerator) -> V
         description["requestBody"] = json!({"required": true, "content": content});
     }
 
-    if let Some(needs) = describe_needs(operation.needs) {
+    if operation.needs_every_permission {
+        description["description"] = "Requires every permission.".into();
+    } else if let Some(needs) = describe_needs(operation.needs) {
         let or_grant =
             if super::grants::apply_to(operation) { " Grants allow it for the documents that they name." } else { "" };
         description["description"] = format!("{needs}{or_grant}").into();

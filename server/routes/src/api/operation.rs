@@ -31,6 +31,8 @@ pub(super) struct Operation {
     pub(super) tag: &'static str,
     pub(super) summary: &'static str,
     pub(super) needs: Needs,
+    /// Whether the handler requires every permission, beyond what the guard checks for `needs`.
+    pub(super) needs_every_permission: bool,
     /// Whether it changes nothing. A POST can have this too, if its parameters do not fit into a URL.
     pub(super) only_reads: bool,
     pub(super) query: Option<SchemaOf>,
@@ -72,6 +74,7 @@ impl Operation {
             tag,
             summary,
             needs,
+            needs_every_permission: false,
             query: None,
             edits_document: false,
             is_conditional: false,
@@ -94,6 +97,11 @@ impl Operation {
 
     pub(super) fn only_reads(mut self) -> Self {
         self.only_reads = true;
+        self
+    }
+
+    pub(super) fn needs_every_permission(mut self) -> Self {
+        self.needs_every_permission = true;
         self
     }
 

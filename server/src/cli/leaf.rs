@@ -67,7 +67,7 @@ pub(super) enum LeafCommand {
 pub(super) enum RefusedCommand {
     /// List the changes that the cluster did not accept; --json exports them
     List(ClientArgs),
-    /// Write the changes over the cluster's values, and delete their entries
+    /// Merge the changes into their documents, and delete their entries
     Apply(Selection),
     /// Delete entries, with their values
     Dismiss(ConfirmedSelection),

@@ -28,7 +28,7 @@ pub(in crate::cli) enum UnplacedCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Write the edits over the cluster's values, and delete their entries
+    /// Merge the edits into their documents, and delete their entries
     Apply(Selection),
     /// Delete entries, with their values
     Dismiss(ConfirmedSelection),
@@ -81,7 +81,8 @@ pub(super) const UNPLACED_EXAMPLES: &str = "EXAMPLES:
   knot cluster unplaced dismiss 2 --yes
   knot cluster unplaced apply --all
   knot cluster unplaced dismiss --all --yes
-A server that returns after the cluster has dropped history repeats its edits. It lists those that conflict.";
+A server that returns after the cluster has dropped history replays its edits. It lists those that cannot \
+    be merged, such as edits of a purged document.";
 pub(super) const DAMAGED_EXAMPLES: &str = "EXAMPLES:
   knot cluster damaged list
   knot cluster damaged dismiss 1 --yes

@@ -1,7 +1,7 @@
 //! The engine's core loop: `handle_*` in, `poll` out.
 //!
 //! The engine does no I/O. The program that does it, the driver, calls a `handle_*` method or makes a request, drains
-//! [`Engine::poll`], and sleeps until [`Engine::poll_deadline`]. Bad input from a peer results in a counter, a closed
+//! [`Engine::poll`], and sleeps until [`Engine::poll_deadline`]. Bad input from a peer results in a metric, a closed
 //! session or an event, never an error.
 //!
 //! Each call passes its input to one part of the engine, and ends in `settle`. That routes the events which the parts
@@ -55,10 +55,10 @@
 //!
 //! # One late edit
 //!
-//! A retired member or a leaf can return with a change that depends on history which the cluster has dropped. The
-//! replica refuses that change, and `retention::diverged` tells its sender. The sender fetches the present document
-//! with [`repair`], and *replays* the edit: it writes a new change with the same effect. The docs of
-//! `replication/recovery.rs` follow each step.
+//! A retired member can return with a change that depends on history which the cluster has dropped. The replica refuses
+//! that change, and `retention::diverged` tells its sender. The sender fetches the present document with [`repair`],
+//! and *replays* the edit: it writes a new change with the same effect. The docs of `replication/recovery.rs` follow
+//! each step, also for a leaf.
 
 mod broadcast;
 mod builder;

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! the server's log    1 -- 2 -- 3 --|-- 4 -- 5        the share was created between 3 and 4
-//! the leaf's log      [base snapshot] - 4 -- 5
+//! the leaf's log      [ base snapshot ] 4 -- 5
 //! ```
 //!
 //! The server stores no such base snapshot, and builds it for each leaf that lacks it. If a concurrent change arrives,

@@ -1,11 +1,11 @@
 //! One document: PUT, GET, PATCH, DELETE.
 //!
-//! The handlers turn the path, query and headers into a request. [`etag`] parses `If-Match` and `Knot-Base`, and
-//! [`idempotency`] parses `Idempotency-Key`. `holdings()` refuses a document that this server does not store, such as
+//! The handlers turn the path, query and headers into a request. `etag` parses `If-Match` and `Knot-Base`, and
+//! `idempotency` parses `Idempotency-Key`. `holdings()` refuses a document that this server does not store, such as
 //! one of another zone.
 //!
 //! A write goes on to `documents::write` in `knot_domain`, which checks it and passes it to the engine. The
-//! `Content-Type` of a PATCH selects its [`PatchFormat`]: a merge patch, a JSON Patch or an increment.
+//! `Content-Type` of a PATCH selects its `PatchFormat`: a merge patch, a JSON Patch or an increment.
 //!
 //! A GET goes straight to the node's `Handle`, because `guard` has checked the caller's rights. `Handle::read_json`
 //! answers with the document's stored value if there is one, and otherwise asks the engine.

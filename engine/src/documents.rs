@@ -5,6 +5,7 @@
 //! - Every change descends from the *genesis*, an empty change that is derived from the [`DocumentId`] and never stored
 //!   or sent. So no other document accepts the change.
 //! - A delete is an empty change. A document is deleted if all its heads are deletes, so a concurrent edit revives it.
+//!   A delete has no room for its request's idempotency key, so a separate change records that.
 //!
 //! A peer's change passes two checks. The *gate* looks only at its metadata, before the change is stored. The *trial*
 //! then applies its operations, which costs more and can wait until the content is needed. A change that fails either

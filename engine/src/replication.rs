@@ -22,10 +22,11 @@
 //! 1. [`Replica::edit`], in `replica::requests`, checks the limits, and puts the edit into the document's
 //!    [queue](open::queue) of requests.
 //! 2. [`Replica::advance`], in `replica::steps`, works through that queue. If the content is not in memory,
-//!    [`open::load`] reads the rows, and a job applies them. For a slow edit, a job also [prepares](open::prepare) the
-//!    operations.
-//! 3. `replica::changes` makes the edit. First, [`open::edit`] tests the preconditions. Then the
-//!    [document](crate::documents) turns the patch into a change.
+//!    [`open::load`] reads the rows, and a job applies them. If the edit is large, or may visit much of a large
+//!    document, a job also [prepares](open::prepare) the operations.
+//! 3. `replica::changes` makes the edit. First, [`open::edit`] tests the preconditions, such as `If-Match`. Then the
+//!    [document](crate::documents) turns the patch into a change, in `edit_signed`. The docs of
+//!    `documents/automerge.rs` follow that call.
 //! 4. [`open::append`] adds the change to the log. It puts the change and the new index record into the next
 //!    [batch](store::batch).
 //! 5. The driver writes the batch, and [`Replica::handle_persisted`] updates the [index](store::index). Only now can
@@ -34,17 +35,20 @@
 //!    pushes the change and answers.
 //!
 //! On a peer, [`Replica::receive`] queues the change, and [`open::admit`] passes it through the *gate*, which checks
-//! its metadata against the log. Steps 4 and 5 follow. The peer applies the change only when it needs the content. That
-//! first application is the change's *trial*. A change that fails the gate or its trial is quarantined: it stays in the
-//! log, but has no effect on the value.
+//! its metadata against the log. Steps 4 and 5 follow, and the peer then acknowledges the push if the sender has asked
+//! for that. The peer applies the change only when it needs the content. That first application is the change's
+//! *trial*. A change that fails the gate or its trial is quarantined: it stays in the log, but has no effect on the
+//! value.
 //!
 //! # One read
 //!
 //! 1. The driver looks for the [stored value](store::value). If there is one, that is the answer, and the replica takes
-//!    no part. Each change removes or replaces the stored value in its own batch, so it is never outdated.
+//!    no part. Each change removes or replaces the stored value in its own batch, so it is never outdated. A peer's
+//!    change only removes it, unless that is the document's first change, which holds the whole value.
 //! 2. Otherwise the read takes steps 1 and 2 of a PATCH: it waits in the document's queue until the content has all
 //!    changes. It also waits while this node has late edits of the document to replay.
-//! 3. `replica::corrections` writes the corrections that the merge needs, if any.
+//! 3. `replica::corrections` writes a *correction* if one is due: a change that makes a request count once, although
+//!    two servers have applied it.
 //! 4. `open::read` takes the value from the content, and answers once all of it is durable.
 //! 5. The driver later asks for a new stored value, and `replica::values` decides whether the document may have one.
 //!

@@ -88,8 +88,9 @@
 //! version and makes the edit on it. It then treats the resulting change as a late one.
 //!
 //! A server that was partitioned together with the author can hold the late change too, and replays it if the author
-//! stays away. If both replay it concurrently, each replay is an attempt of the same request, as a retry is.
-//! [`corrections`] deals with both cases.
+//! stays away. If both replay it concurrently, each replay is an attempt of the same request, as a retry is. Both
+//! insert `"c"` with the identity that it had in the late change, so reads still return `["a", "c"]`. If a later write
+//! has seen only one of the replays, [`corrections`] removes what the other leaves behind.
 
 mod corrections;
 mod document;

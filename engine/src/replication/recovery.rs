@@ -3,7 +3,7 @@
 //! | A log | is noticed by | and then |
 //! |---|---|---|
 //! | has changes that do not follow a peer's base snapshot | [`late`], when that base snapshot arrives | is [rebuilt](rebuild) on it |
-//! | has changes of purged documents | the replica's [`retention`](super::retention) | is rebuilt without them |
+//! | has changes that the cluster purged | the replica's [`retention`](super::retention) | is rebuilt without them |
 //! | has damaged or missing rows | [`damage`] | is rebuilt from the intact rows, and refetched |
 //! | gives another value than its snapshot or cached content | the [`scrub`], a background check | stays, and those are discarded |
 //!
@@ -20,18 +20,22 @@
 //! both, later   [ base snapshot of 1 to 4 ] -- 5 -- x'   x' is the replay of x
 //! ```
 //!
+//! `x` can name values that 3 or 4 has overwritten, which the base snapshot no longer has. A change that has seen all
+//! of 1 to 4 cannot need those, and is not late.
+//!
 //! When B returns:
 //!
 //! 1. A push or a repair brings `x` to A. [`admit`](super::open::admit) refuses it, because it does not descend from
 //!    A's base snapshot.
 //! 2. On A, `engine::retention::diverged` sends B the [rank](super::store::base) of that base snapshot. B has none,
 //!    which ranks lowest, so B fetches A's. If a repair of B's own fetches it first, these two steps do not occur.
-//! 3. On B, [`late`] collects the parts of that base snapshot, and queues a [`rebuild`]: a job that makes a new log,
-//!    which begins at the base snapshot and leaves `x` out.
+//! 3. On B, [`late`] receives that base snapshot, which may come in several pieces, and queues a [`rebuild`]: a job
+//!    that makes a new log, which begins at the base snapshot and leaves `x` out.
 //! 4. One batch stores the new log, [keeps](kept) the old log, and adds a *pending* entry that describes what was [left
 //!    out](left_out). A crash loses none of the three.
-//! 5. B fetches change 5. It runs a *full sync*, a repair that leaves no document out, with each connected peer.
-//!    Requests for the document [wait](replay_waits) meanwhile, and after three seconds start the next step themselves.
+//! 5. B runs a *full sync*, a repair that leaves no document out, with each connected peer. That brings change 5, and
+//!    `engine::retention` then starts the next step. Requests for the document [wait](replay_waits) meanwhile. If the
+//!    syncs take more than three seconds, such a request starts the next step early.
 //! 6. [`unplaced`] loads the old log, and B *replays* `x`: it writes a new change `x'` with the same effect on the
 //!    present document. [`replay`](crate::documents::replay) in `documents::automerge` computes `x'`, which is stored
 //!    and pushed like any other change.
@@ -46,17 +50,23 @@
 //!
 //! Suppose that server C was partitioned and retired together with B, and has received `x` from it. On its return, C
 //! takes the same steps. It [gives B time](unplaced#which-node-replays) to replay `x`, and then does so itself, because
-//! B may never return.
+//! B may never return. If C has late changes of its own in this document, it does not wait for B.
 //!
 //! A replay says which late change it stands for, so a server that holds the other's replay skips `x`. If neither holds
-//! the other's, both write. The merge shows most of their writes once. For the rest, any server that holds both replays
-//! writes a correction, in `replica::corrections`.
+//! the other's, both write. The merge still shows their writes once: equal values are no conflict, their array elements
+//! unite, and their increments count once.
+//!
+//! But a later write may have seen only one of the replays. If it removes a value, for example, that of the other
+//! replay can show instead. Any server that holds these changes then writes a *correction* before it next reads or
+//! edits the document: a change that removes that value too. `documents::automerge::corrections::of_replays` finds such
+//! values, and `replica::corrections` writes the change.
 //!
 //! # On a leaf
 //!
-//! A leaf begins at step 3, when its server sends it the base snapshot. In step 5, it fetches only this document, from
-//! that server, and then calls [`Engine::place`](crate::Engine::place). In step 7, it moves an unplaced edit to its
-//! refused changes. `server/domain/src/leaves.rs` follows these steps.
+//! A leaf begins at step 3, when its origin, the cluster server to which it connects, sends it the base snapshot. In
+//! step 5, it fetches only this document, from the origin. It then starts step 6 with
+//! [`Engine::place`](crate::Engine::place). In step 7, it moves an unplaced edit to its refused changes.
+//! `server/domain/src/leaves.rs` follows these steps.
 
 pub(crate) mod damage;
 pub(crate) mod dropped;

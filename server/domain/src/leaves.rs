@@ -17,12 +17,12 @@
 //! An offline leaf edits a document. The cluster does not wait for leaves, and trims the history on which that edit
 //! depends. When the leaf connects again:
 //!
-//! 1. `uplink::documents` pulls the document before it pushes. `hub::documents` answers with the base snapshot and the
-//!    changes after it.
+//! 1. `uplink::documents` downloads the document before it uploads the leaf's changes. `hub::documents` answers with
+//!    the base snapshot and the changes after it.
 //! 2. The leaf's engine rebuilds the log on that base snapshot, and sets the late edit aside. A returning server does
 //!    the same, as `engine/src/replication/recovery.rs` explains.
-//! 3. Once the pull of the document is complete, the uplink calls `Engine::place`, which starts the replay.
-//! 4. The replay is a new unsent change. The uplink pushes it, and `hub::validation` checks it like any other.
+//! 3. Once the download of the document is complete, the uplink calls `Engine::place`, which starts the replay.
+//! 4. The replay is a new unsent change. The uplink uploads it, and `hub::validation` checks it like any other.
 //! 5. If the engine could not replay the edit, `uplink::session` moves it to the refused changes, in
 //!    `uplink::store::refused`.
 

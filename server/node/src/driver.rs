@@ -25,9 +25,12 @@
 //!
 //! The [`Environment`] supplies the workers and the observers at startup.
 //!
-//! The driver itself keeps the reads that await a reply. Bulk edits wait in a separate queue, and the driver serves all
-//! other requests between two groups of them. Its threads belong to the `supervisor`, and a panic in any of them stops
-//! the node.
+//! The module `edits` passes each edit of a client to `Engine::edit_with`, and answers once the engine reports the
+//! outcome. `engine/src/engine.rs` follows the edit from there.
+//!
+//! The driver itself keeps the reads that await a reply. Bulk edits, which a caller submits in groups with
+//! `Handle::edit_group`, wait in a separate queue. The driver serves all other requests between two groups. The
+//! driver's threads belong to the `supervisor`, and a panic in any of them stops the node.
 //!
 //! A large frame, such as a window of a long repair, also gets a turn to itself, and the outcomes of commits overtake
 //! it. So the disk writes one window and the peer reads another while the engine checks a third.

@@ -5,7 +5,7 @@
 //! | Module | Part | Owns |
 //! |---|---|---|
 //! | `queues` | `Channels` | the commands, the queues of edits, and the feeds |
-//! | `groups` | `BulkWindow` | the room for bulk edits in flight |
+//! | `groups` | `BulkWindow` | the room for bulk edits in flight, which are those of `edit_group` |
 //! | `causal` | `TokenWaiters` | the limit on requests that wait for a causal token |
 //! | `values` | `StoredValues` | reads that bypass the engine, and the documents for the `backfill`, which stores missing values |
 //! | `sizes` | `Meter` | the sizes of collections |
@@ -15,7 +15,8 @@
 //!
 //! Every single edit goes through `edits::submit`, whose public form is `edit_with`. The caller's `Submission` selects
 //! the queue: system records travel as commands, in order with reads, and the documents of applications have a separate
-//! queue. The handle records each edit of a request in that request's causal token.
+//! queue. The handle records each edit of a request in that request's causal token. The driver then calls
+//! `Engine::edit_with`, in `driver::edits`.
 //!
 //! A GET calls [`Handle::read_json`]. That answers with the document's stored value if the disk has one. Otherwise it
 //! sends a read to the engine, as `engine/src/replication.rs` describes, and the backfill later stores the value.

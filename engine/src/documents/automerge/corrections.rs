@@ -16,10 +16,10 @@
 //! - **One duplicate outlives the other.** A client removes, overwrites or moves the one that it has seen, and the
 //!   other takes its place.
 //!
-//! The merge cannot hide these too, because servers of earlier releases would then read other values from the same
-//! changes. So a server writes a *correction*: a change of its own that leaves the document as if there had been one
-//! attempt. Most corrections remove a duplicate. Others move an element back, or repeat a delete that a silent change,
-//! such as a correction, has undone.
+//! The merge cannot hide these too, because servers of release 0.1.3 and earlier would then read other values from the
+//! same changes. So a server writes a *correction*: a change of its own that leaves the document as if there had been
+//! one attempt. Most corrections remove a duplicate. Others move an element back, or repeat a delete that a silent
+//! change, such as a correction, has undone.
 //!
 //! Retries and replays need different searches. Two replays name the same late change, so their duplicates are known
 //! exactly. Two servers that diff one PUT against different arrays write different operations, so their duplicates must
@@ -39,9 +39,9 @@
 //!
 //! # Which server corrects
 //!
-//! Every server that serves the document does, except that a leaf corrects only its own changes. So several can write
-//! the same correction concurrently. That is safe, because all choose the same duplicate to keep, and removing a value
-//! twice equals removing it once.
+//! Every server that reads or edits the document does, except that a leaf corrects only its own changes. So several can
+//! write the same correction concurrently. That is safe, because all choose the same duplicate to keep, and removing a
+//! value twice equals removing it once.
 
 mod deletes;
 mod duplicates;

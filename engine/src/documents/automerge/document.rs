@@ -4,7 +4,7 @@
 //! |---|---|
 //! | this one | loads, reads and compacts a document, and applies the changes of peers |
 //! | [`edits`] | makes a local change from a request or a plan, and applies it |
-//! | [`key_records`] | records the idempotency key of a request that has no change of its own |
+//! | [`key_records`] | records the idempotency key of a delete, or of an edit that changes nothing |
 //! | [`file`](mod@file) | exports the document for the Automerge library |
 //!
 //! A document uses the same structures, whether it has ever had concurrent changes or not. An edit or a merge visits

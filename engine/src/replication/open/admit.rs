@@ -10,8 +10,9 @@
 //! | lacks a dependency | kept in memory, as an [orphan](super::orphans) | is asked for the dependency |
 //! | needs trimmed history, and so is late | refused: not stored | learns the rank of the base snapshot |
 //!
-//! A refused change is not acknowledged. Its sender still has it, and repair offers it again. A leaf's change is
-//! refused where a member's would be quarantined.
+//! Only a sender that has asked for an acknowledgement gets one, as when its client waits for replicas. A refused
+//! change is not acknowledged. Its sender still has it, and repair offers it again. A leaf's change is refused where a
+//! member's would be quarantined.
 //!
 //! The log in memory may lack the ancestors that the gate needs, so each change first gets an [`AdmissionRoute`]. If
 //! the log begins at a snapshot, the earlier changes are still on disk, and the document loads them. If it begins at a

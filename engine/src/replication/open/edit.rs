@@ -3,7 +3,8 @@
 //!
 //! 1. `answer_to_retry` recognises a request that the document already holds, which skips to the last step.
 //! 2. `check_edit` tests the preconditions.
-//! 3. `edit` creates the changes, and applies them to the content. It leaves out applying a change that would take
+//! 3. `edit` creates the change, and applies it to the content. A delete can take two changes, of which the first names
+//!    the editor. If a job has prepared many operations, `edit` only encodes them, because applying them would take
 //!    long.
 //! 4. `check_own` validates each change before it is appended. `apply_later` then leaves an unapplied one to a job.
 //! 5. `answer_when_durable` releases the answer after the fsync.

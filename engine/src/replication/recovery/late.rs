@@ -1,13 +1,17 @@
-//! Takes in a peer's base snapshot, and refuses the changes of purged documents.
+//! Takes in a peer's base snapshot, and refuses the changes of purged documents. This is how a node learns that changes
+//! in its own log are late. The refusal of a peer's late change is in `open::admit`.
 //!
 //! A repair or a leaf's pull brings a base snapshot in parts, and [`Bases`] collects them. Once it is whole:
 //!
 //! | The base snapshot | This node |
 //! |---|---|
 //! | has a purged actor | refuses it, because it would bring a deleted document back |
-//! | replaces only changes that this node has | ignores it, unless it ranks higher and the peer has refused a change as late |
+//! | replaces only changes that this node has | ignores it, with the exception below |
 //! | ranks higher than the local one | queues a [rebuild](super::rebuild) of the log on it |
 //! | does not rank higher | refuses it as late, so that the peer fetches the local one |
+//!
+//! If a peer has refused one of this node's changes as late, the node rebuilds on any base snapshot that ranks higher,
+//! even if it has all changes in it.
 //!
 //! A node only ever moves to a higher [`Rank`](crate::replication::Rank). So nodes that refuse each other's changes end
 //! with the same base snapshot, and then admit the same changes.

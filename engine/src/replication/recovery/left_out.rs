@@ -1,7 +1,8 @@
 //! Describes what a [rebuild](super::rebuild) has left out of the new log, as a [pending entry](super::unplaced).
 //!
 //! The description decides nothing about the merge, which the replay does from the [old log](super::kept). It has what
-//! an operator needs if that fails, and what requests need meanwhile.
+//! an operator needs if that fails, and what requests need meanwhile: whether they must wait for a replay by this node,
+//! and the old heads for their causal tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -23,10 +23,14 @@
 //! | The entry has | A server replays | A leaf replays |
 //! |---|---|---|
 //! | changes of this node | all changes, after one full sync | the changes up to its own last one |
-//! | only changes of others | what is still missing after three more syncs, if the document exists | nothing |
+//! | only changes of others | what is missing after three more syncs, unless the document is deleted | nothing |
 //!
-//! Another node's increment could count twice. A leaf never replays one. A server does so only if all members run a
-//! release that recognises the replay, and the change is not from release 0.1.0.
+//! A node checks the entry after each of those syncs, at most once a second. The author's lead can thus be as short as
+//! three seconds.
+//!
+//! Another node's increment would count twice if its author replayed it too, with a release before 0.1.2, which does
+//! not recognise the first replay. So a leaf never replays one. A server does so only if all members run 0.1.2 or
+//! later, and the change is not from release 0.1.0.
 //!
 //! # What goes to an operator
 //!

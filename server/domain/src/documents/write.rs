@@ -9,7 +9,8 @@
 //! 6. On a leaf, a write that asks for replicas waits until the cluster holds it.
 //!
 //! A rule that refuses a write belongs in `DocumentWriter::admit`. If it needs the result of the write, it belongs in
-//! `rules`. A leaf pushes finished changes, so its server checks only `check_right` and those rules.
+//! `rules`. A leaf sends changes instead of edits, so the cluster server that receives them checks only `check_right`
+//! and those rules.
 
 use std::sync::Arc;
 

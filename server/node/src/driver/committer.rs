@@ -1,7 +1,8 @@
 //! Group commit: the single writer persists all queued batches with one sync.
 //!
-//! A batch of the engine can depend on the batches before it in the same *epoch*. Once a full disk has refused one, the
-//! committer therefore skips the rest of that epoch.
+//! A batch of the engine can depend on the batches before it in the same *epoch*, a number that the engine raises
+//! whenever it learns of a refused batch. Once a full disk has refused one, the committer therefore skips the rest of
+//! that epoch.
 
 use std::sync::Arc;
 

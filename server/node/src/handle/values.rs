@@ -1,7 +1,8 @@
 //! Reads documents as JSON from the store, without the engine. `docs/decisions/stored-values.md` states the laws.
 //!
-//! The driver publishes through a [`ValuePublisher`] the index position that the engine has reached. A read takes a
-//! stored value up to that position, and otherwise asks the engine. The [backfill](super::backfill) then stores the
+//! The driver publishes through a [`ValuePublisher`] the index position that the engine has reached. Each update of a
+//! document has such a position, and the disk can be ahead of the engine. So a read takes a stored value only if the
+//! engine has reached its update, and otherwise asks the engine. The [backfill](super::backfill) then stores the
 //! missing value.
 //!
 //! This module checks nothing else. The engine removes a stored value with each change that outdates it, and stores

@@ -7,8 +7,8 @@
 //! A write goes on to `documents::write` in `knot_domain`, which checks it and passes it to the engine. The
 //! `Content-Type` of a PATCH selects its `PatchFormat`: a merge patch, a JSON Patch or an increment.
 //!
-//! A GET goes straight to the node's `Handle`, because `guard` has checked the caller's rights. `Handle::read_json`
-//! answers with the document's stored value if there is one, and otherwise asks the engine.
+//! A GET goes straight to the node's `Handle`, because the middleware in `api::guard` has checked the caller's rights.
+//! `Handle::read_json` answers with the document's stored value if there is one, and otherwise asks the engine.
 
 use std::borrow::Cow;
 use std::time::Duration;

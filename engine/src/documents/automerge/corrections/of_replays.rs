@@ -19,8 +19,8 @@
 //! - **A duplicate rival.** The late change edits a value that the cluster has removed. Both replays write that value
 //!   as a rival, so reads report it twice.
 //!
-//! If a stale value holds a write that its remover did not know, the correction writes the value again as a rival. If
-//! two servers do that concurrently, the next correction removes the duplicate rival.
+//! If a stale value holds a write that the removal had not seen, in any replay, the correction writes the value again
+//! as a rival. If two servers do that concurrently, the next correction removes the duplicate rival.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,9 +8,11 @@
 //!
 //! All this happens in memory, and the engine stores the change afterwards.
 //!
-//! For a slow edit, a job takes the first step ahead, with `plan_for_any_author`. A replay, and the correction of one,
-//! come with their operations already. A document's first change needs no state, because it is encoded straight from
-//! its JSON.
+//! For a slow edit, a job takes the first step ahead, with `plan_for_any_author`. If that finds many operations,
+//! `encode_planned` takes only the second step, and leaves the third to another job.
+//!
+//! A replay, and the correction of one, come with their operations already. A document's first change needs no state if
+//! it needs no note, because it is then encoded straight from its JSON.
 
 use bytes::Bytes;
 

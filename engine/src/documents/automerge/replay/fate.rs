@@ -6,16 +6,19 @@
 //! |---|---|---|
 //! | is in the present document itself | `Merged` | skipped |
 //! | is a client's delete of a life that the present document still shows | `Deletes` | see below |
-//! | is named by a replay record of the present document | `Replayed` | skipped; listed again if it was listed before |
+//! | is named by a replay record of the present document | `Replayed` | skipped; see below |
 //! | holds no write of a client, or edits a life that has ended on both sides | `Void` | skipped |
 //! | was retried in the cluster, which has deleted the document since | `Void` | skipped |
 //! | edits a life that the cluster has purged, or has never received | `Unmergeable` | listed |
-//! | has another author, for which the [`Permit`] does not let this server write | `Awaited` | left to its author |
+//! | has another author, for which the [`Permit`] forbids a replay | `Awaited` | listed until its author replays it |
 //! | edits a deleted document, which the permit does not let it revive | `Unmergeable` | listed |
 //! | is any other | `Due` | replayed; listed if its replay exceeds one change |
 //!
-//! A late delete waits until all other late changes are done. It is repeated if it has seen every change of the
-//! cluster. Otherwise a concurrent edit wins, as in any merge, and the delete's author lists it.
+//! A replay record also names the changes that an earlier replay has only listed. That list may be gone with its disk,
+//! so the author of such a change again lists the fields that still differ.
+//!
+//! A late delete waits until all other late changes are done. If it has seen every change of the cluster, the server
+//! deletes the present document. Otherwise a concurrent edit wins, as in any merge, and the delete's author lists it.
 
 use std::collections::BTreeSet;
 

@@ -3,7 +3,8 @@
 //! The note gets the [three parts](super): the replay record, the receipt, and a link if the late change has added
 //! anything. [`receipts`](super::receipts) has decided where the receipt goes.
 //!
-//! The replay of a branch change names no actor in its replay record, because a document remembers those for ever. It
+//! A client's edit of an earlier version is replayed too, from a [branch change](super::branch) with an actor of its
+//! own. That replay names no actor in its replay record, because a document remembers every such actor for ever. It
 //! carries the whole branch change instead.
 
 use super::old_log::LateChange;

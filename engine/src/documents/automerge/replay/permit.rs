@@ -1,12 +1,13 @@
-//! Says whose late changes a server may replay, and whether they may override the cluster's writes.
+//! Says whose late changes a server may replay, and whether they may win against the cluster's values and deletes.
 //!
 //! An old log can hold the changes of several authors, such as two servers that were partitioned together. A server
-//! replays its own changes, and the earlier ones on which they may build. For the rest, `replication::recovery` fills
-//! in a [`Permit`], by these rules:
+//! replays all of them, within the [`Permit`] that `replication::recovery` fills in by these rules:
 //!
-//! - A leaf writes only in the name of its user, so it replays no further changes of other authors.
+//! - A leaf writes only in the name of its user, so it stops at its own last change. It replays the changes of others
+//!   before that, because its own may build on them.
 //! - A server that holds only the late changes of others does not bring a deleted document back for them.
-//! - A server replays the increments of others only if no member runs a release that would count them again.
+//! - A server replays the increments of others only if all members run release 0.1.2 or later. An author with an
+//!   earlier release would not recognise that replay, and would add its increments again.
 //! - In a system collection, the cluster's value or delete may be a revocation. So a late field loses its conflict, and
 //!   a late edit does not revive the document.
 //! - A late edit does not revive a document that would expire again at once.

@@ -190,7 +190,7 @@ impl ConcurrentAttempts {
     pub(crate) fn precedence(&self, value: Id) -> Option<Precedence> {
         let DatedAttempt { attempt, earliest } = self.attempt_of(value)?;
 
-        // All releases must rank alike, and earlier ones never take a replay for a diff.
+        // All releases must rank alike, and 0.1.2 never takes a replay for a diff.
         let may_be_duplicate = attempt.is_diff && attempt.original.is_none();
         Some(Precedence {
             put_at: may_be_duplicate.then_some(*earliest),
@@ -226,7 +226,7 @@ impl Attempt {
         // The note gives each inserted element an identity: derived from its left neighbour, or stated explicitly.
         let insertions = note.roles.iter().filter(|(_, role)| matches!(role, OpRole::Follows(_) | OpRole::Identity(_)));
 
-        // The replay of an earlier release does not show what kind of request it stands for.
+        // A replay by release 0.1.1 or 0.1.2 does not show what kind of request it stands for.
         let is_of_client =
             note.replays.is_none() || original.is_some_and(|original| original.request.hashes().1 != DERIVED_KEY);
         let is_diff = is_of_client && !note.pairs_elements();

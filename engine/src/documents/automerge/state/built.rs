@@ -2,8 +2,8 @@
 //!
 //! Many documents are written only once, so the state is built at its first use.
 //!
-//! Nearly all changes are valid, so a batch is first applied as a whole. If that fails, the state is rebuilt without
-//! the batch, and takes its changes one by one.
+//! Nearly all changes are valid, so several new ones are first applied together. If that fails, the state is rebuilt
+//! without them, and takes them one by one.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -120,8 +120,8 @@ impl Built {
             let (source, state) = self.parts();
             match source.apply(state, change, steps) {
                 Ok(()) => {}
-                // An earlier release accepted some invalid operations, so a trusted change may have them. After a
-                // snapshot, however, they may be valid ones that need the replaced history.
+                // Release 0.1.0 accepted some invalid operations, so a trusted change may have them. After a snapshot,
+                // however, they may be valid ones that need the replaced history.
                 Err(Invalid::Operations(_)) if !source.has_snapshot() => {}
                 Err(Invalid::Operations(_) | Invalid::Header) => return Err(Quarantine::Apply),
             }

@@ -163,9 +163,9 @@ impl DocumentState {
         let (stamp, rules) = stamp(&self.history, header, note.as_ref()).ok_or(Invalid::Header)?;
         self.history.push(header.hash, &header.deps, Arc::clone(&stamp));
 
-        // Only a forged note mentions an author without a change among its ancestors. Earlier releases accept it unless
-        // such a change has arrived first. To ignore the mention gives their verdict in every order of arrival.
-        // They always refuse a misplaced role, which must therefore stay.
+        // Only a forged note mentions an author without a change among its ancestors. Releases 0.1.1 and 0.1.2 accept
+        // it unless such a change has arrived first. To ignore the mention gives their verdict in every order of
+        // arrival. They always refuse a misplaced role, which must therefore stay.
         if let Some(note) = &mut note
             && note.are_roles_in_place(change.steps.len())
         {

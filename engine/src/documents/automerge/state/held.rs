@@ -1,4 +1,5 @@
-//! A change that a document holds, with what applying it has shown.
+//! A change that a document holds, with two facts that the merge of legacy changes needs: whether it is one, and
+//! whether it only increments.
 
 use bytes::Bytes;
 
@@ -10,7 +11,7 @@ use crate::documents::{Authored, ChangeHeader};
 pub(crate) struct HeldChange {
     pub(crate) chunk: Bytes,
     pub(crate) header: ChangeHeader,
-    /// Whether it was written for the merge rules of this release, or for those of an earlier one.
+    /// Whether it was written for the current merge rules, or for those of release 0.1.0.
     pub(crate) rules: Rules,
     /// Whether all its operations are increments. Only merges of changes with [`Rules::Legacy`] depend on it.
     pub(crate) only_increments: bool,

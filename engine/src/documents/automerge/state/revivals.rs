@@ -1,12 +1,12 @@
 //! Finds a delete that only silent changes have undone.
 //!
-//! Any change that a delete has not seen revives the document, and earlier releases rely on that. But these kinds of
-//! change add nothing that a client has written:
+//! Any change that a delete has not seen revives the document, and all releases from 0.1.0 on rely on that. But these
+//! kinds of change add nothing that a client has written:
 //!
 //! - a correction, which removes what two attempts of a request have written twice;
 //! - a replay that has no operations, and only records that it has happened;
 //! - a key record, which holds only a request's receipt;
-//! - an attempt of a write with a base, if the delete has seen another attempt.
+//! - an attempt of a client's edit of an earlier version, if the delete has seen another attempt.
 //!
 //! If only such changes keep the document alive, a server deletes it again, with a
 //! [correction](crate::documents::automerge::corrections).

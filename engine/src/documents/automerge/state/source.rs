@@ -6,9 +6,9 @@
 //! # Long histories
 //!
 //! A state holds every overwritten value, so 1,000 rewrites would take 1,000 times the document's memory. While it
-//! applies so many operations, the source therefore prunes the state now and then, exactly as a snapshot would. The
-//! rule of snapshots then holds too: a change that was not known at that time must have seen all that was applied. For
-//! any other change, and to judge an invalid one, the document builds its state again.
+//! applies a long history, the source therefore prunes the state whenever that exceeds the `PruningThreshold`, exactly
+//! as a snapshot would. As after a snapshot, a change that was not known at that time must have seen all that was
+//! applied. For any other change, and to judge an invalid one, the document builds its state again.
 
 use super::document_state::{DocumentState, Invalid, Rules};
 use super::held::HeldChange;
@@ -106,7 +106,7 @@ impl Source {
     /// Applies a change to the state that was built from this source. It is recorded unless its header is invalid.
     ///
     /// If only some operations are invalid, the state takes the others, so the source must record the change too. The
-    /// caller either tolerates that error, as an earlier release did, or rebuilds the state without the change.
+    /// caller either tolerates that error, as release 0.1.0 did, or rebuilds the state without the change.
     pub(crate) fn apply(
         &mut self,
         state: &mut DocumentState,

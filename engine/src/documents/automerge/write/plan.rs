@@ -1,4 +1,5 @@
-//! Holds the finished operations of a change until the engine has chosen their author.
+//! Holds the finished operations of a change until the engine writes it. Only then does the engine choose the change's
+//! actor, which the ids of the operations name as their author.
 //!
 //! There are two reasons to make a [`Plan`]:
 //!

@@ -5,12 +5,12 @@
 //! differently, the writer also deletes and copies plain values. The note marks those operations as copies. The writer
 //! visits only the values that the edit has opened, and those where such a [`drift`] is possible.
 //!
-//! A *host* is a plain value that already shows an item of the view, so that the item needs no copy. For example, an
-//! edit moves `a` to the end of `[a, b]`. The plain `b` stays as a host. The writer inserts a second `a` after it, with
-//! the roles `Move` and `Copy`, and deletes the first plain `a`.
+//! A *host* is a plain value that already shows an item of the view, which is a field or element. That item then needs
+//! no copy. For example, an edit moves `a` to the end of `[a, b]`. The plain `b` stays as a host. The writer inserts a
+//! second `a` after it, with the roles `Move` and `Copy`, and deletes the first plain `a`.
 //!
 //! If the copies do not fit into one change, the writer leaves the plain tree alone and puts the edit's values into the
-//! scratch field.
+//! scratch field. That is the style `MergedOnly` of `write::request`.
 //!
 //! That affects only the readers of the plain tree. A server of release 0.1.0 stores and forwards the change, but reads
 //! the value from before it, until a later change has room for the copies. Every later release reads the edit at once.

@@ -6,7 +6,8 @@
 //! A change is built in three steps:
 //!
 //! 1. The writer adds operations and their roles.
-//! 2. `finish` records what they overwrite, and settles their order.
+//! 2. `finish` records what they overwrite, and reorders the operations of a large change so that they take fewer
+//!    bytes.
 //! 3. `with_note` or `encode_by` appends the operations that carry the note.
 //!
 //! A change can be planned before its author is known. `by` and `encode_by` then put the author into its ids.

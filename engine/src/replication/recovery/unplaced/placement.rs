@@ -4,7 +4,9 @@
 //!
 //! 1. If the present document has every late change or its replay, nothing is left to write.
 //! 2. If this node has no change of its own to replay, the entry waits for another sync, at most three times.
-//! 3. If the old log is usable, and the present document has the changes on which the late ones build, the replay runs.
+//! 3. If the old log was kept, and has the late changes themselves instead of a base snapshot of them, and the present
+//!    document has the changes on which the late ones build, the replay runs. After a purge, there must also be a newer
+//!    document of that name, here or in the cluster.
 //! 4. Otherwise the whole entry is listed as unplaced.
 //!
 //! [`permit()`] tells the replay [whose changes it may write](super#which-node-replays), and whether they may revive

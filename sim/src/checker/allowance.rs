@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use knot_engine::{Retention, membership};
+use knot_engine::membership;
 
 use super::Facts;
 use crate::models::network::RETRANSMIT;
 use crate::models::tap::ChangeNo;
-use crate::scenario::{Bounds, FaultKind, Scenario};
+use crate::scenario::{Bounds, Fault, FaultKind, Scenario};
 
 /// A stream whose peer is gone breaks after this time.
 const STREAM_GIVES_UP: Duration = Duration::from_secs(20);
@@ -100,9 +100,17 @@ fn stream_timeouts(scenario: &Scenario) -> Duration {
 }
 
 /// The time in which the last changes expire, and the rounds pass that let servers drop them.
-pub(crate) fn to_drop(retention: &Retention) -> Duration {
+pub(crate) fn to_drop(scenario: &Scenario) -> Duration {
+    let Some(retention) = scenario.bounds.retention() else { return Duration::ZERO };
+
+    // A replay waits for a sync with each connected peer. If an operator removes a vanished host before it is declared
+    // failed, its stream lasts until it times out.
+    let vanishes = |fault: &Fault| matches!(fault.kind, FaultKind::Crash { power: true, .. }) && fault.for_ms.is_none();
+    let stream_timeout = if scenario.faults.iter().any(vanishes) { STREAM_GIVES_UP } else { Duration::ZERO };
+
     // A server errs towards keeping history, by up to a quarter of the retention.
-    retention.history + retention.history / 4 + ROUNDS_TO_PURGE * retention.round() + REPAIR_BEGINS_WITHIN
+    let expiry = retention.history + retention.history / 4;
+    expiry + ROUNDS_TO_PURGE * retention.round() + REPAIR_BEGINS_WITHIN + stream_timeout
 }
 
 /// The size of the changes that some of these servers have and others lack, once for each that lacks them.

@@ -114,7 +114,7 @@ impl StageTime {
                 let verification = Duration::from_micros(world.verification_max_us);
                 allowance::to_catch_up(facts, &cluster.scenario, &running, verification)
             }
-            Stage::Dropping => cluster.scenario.bounds.retention().as_ref().map(allowance::to_drop).unwrap_or_default(),
+            Stage::Dropping => allowance::to_drop(&cluster.scenario),
         };
 
         // Servers outside the core keep their faults, so they can bring new work at any time.

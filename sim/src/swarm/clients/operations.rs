@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Client;
-use crate::harness::{Inspector, Request, STARTS_WITHIN, joined};
+use crate::harness::{Inspector, Request, STARTS_WITHIN, joined, rows};
 use crate::scenario::Action;
 
 /// Starts each operation at its time. Returns once all have ended.
@@ -17,26 +17,36 @@ pub(super) async fn send_all(client: &Client) {
     let mut requests = JoinSet::new();
     for (index, operation) in client.swarm.scenario.operations.iter().enumerate() {
         sleep(Instant::from_micros(operation.at_us).since(client.now())).await;
-
-        let client = client.clone();
-        if operation.action == Action::Patch {
-            requests.spawn(patches::edit(client, index));
-            continue;
-        }
-
-        let node = operation.node;
-        let request = Request::from_operation(operation);
-        client.history.lock().operations.record_request(index, client.now());
-        requests.spawn(async move {
-            if let Ok(answer) = client.ask(node, &request).await {
-                client.history.lock().operations.record_reply(index, client.now(), answer);
-            }
-        });
+        requests.spawn(send(client.clone(), index));
     }
 
     while let Some(request) = requests.join_next().await {
         joined(request);
     }
+}
+
+async fn send(client: Client, index: usize) {
+    let scenario = &client.swarm.scenario;
+    let operation = &scenario.operations[index];
+
+    // A write would keep a separately created server in its own cluster, which only level 1 can judge. Faults can delay
+    // its join for any time.
+    let may_split = scenario.nodes[operation.node].own_cluster && operation.action != Action::Read;
+    if may_split && !has_joined(&client, operation.node).await {
+        return;
+    }
+    if operation.action == Action::Patch {
+        return patches::edit(client, index).await;
+    }
+
+    client.history.lock().operations.record_request(index, client.now());
+    if let Ok(answer) = client.ask(operation.node, &Request::from_operation(operation)).await {
+        client.history.lock().operations.record_reply(index, client.now(), answer);
+    }
+}
+
+async fn has_joined(client: &Client, node: usize) -> bool {
+    client.get(node, "/api/cluster").await.is_ok_and(|members| rows(&members["data"]).count() > 1)
 }
 
 /// Waits for the servers after the faults, and reads the final state. Returns whether they have converged.

@@ -12,12 +12,14 @@ use serde_json::Value;
 use crate::checker::phantom::written_fields;
 use crate::checker::settle_bound;
 use crate::harness::status::{Scopes, alive, scopes};
-use crate::harness::{force_leave, give_up_lost_writes, living, rows};
+use crate::harness::{Request, force_leave, give_up_lost_writes, living, rows};
 use crate::scenario::Scenario;
 use crate::swarm::clients::{Client, reads};
 use crate::swarm::history::operations::Expired;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The operator waits this long for a witness of a damaged server.
+const WITNESS_AWAITED_FOR: Duration = Duration::from_secs(30);
 
 /// Polls the servers until they have converged. Returns the time since `quiet`, when faults and writes
 /// ended, or else the difference that remains at the deadline.
@@ -28,6 +30,9 @@ pub(super) async fn settle(client: &Client, quiet: Instant) -> Result<Duration, 
         if client.now() >= deadline {
             return Err(difference);
         }
+        if client.now() >= quiet + WITNESS_AWAITED_FOR {
+            dismiss_doubts_without_witness(client).await;
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(client.now().since(quiet))
@@ -37,8 +42,7 @@ pub(super) async fn settle(client: &Client, quiet: Instant) -> Result<Duration, 
 async fn check_settled(client: &Client) -> Result<(), String> {
     let scenario = &client.swarm.scenario;
     compare_servers(client).await?;
-    let damaged: BTreeSet<usize> = scenario.faults.iter().filter_map(|fault| fault.kind.damages()).collect();
-    for node in living(scenario).into_iter().filter(|node| damaged.contains(node)) {
+    for node in damaged_servers(scenario) {
         give_up_lost_writes(&client.site, node).await;
     }
 
@@ -51,6 +55,31 @@ async fn check_settled(client: &Client) -> Result<(), String> {
 
     // A server may have replayed edits meanwhile.
     compare_servers(client).await
+}
+
+/// Accepts the losses of a damaged server if all its peers have lost data too. None of them may then be a
+/// witness, and the server withholds its documents from them until an operator does this.
+async fn dismiss_doubts_without_witness(client: &Client) {
+    let scenario = &client.swarm.scenario;
+    let has_lost_data =
+        |node: usize| scenario.faults.iter().any(|fault| fault.may_lose_data() && fault.kind.nodes().contains(&node));
+    if !living(scenario).into_iter().all(has_lost_data) {
+        return;
+    }
+
+    for node in damaged_servers(scenario) {
+        let Ok(entries) = client.get(node, "/api/cluster/damaged").await else { continue };
+        for entry in rows(&entries["data"]) {
+            // The server refuses while it is healing, and the next poll repeats the request.
+            let path = format!("/api/cluster/damaged/{}", entry["number"]);
+            let _ = client.ask(node, &Request::empty("DELETE", &path)).await;
+        }
+    }
+}
+
+fn damaged_servers(scenario: &Scenario) -> Vec<usize> {
+    let is_damaged = |node: &usize| scenario.faults.iter().any(|fault| fault.kind.damages() == Some(*node));
+    living(scenario).into_iter().filter(is_damaged).collect()
 }
 
 /// Fails with the first difference between the members or the scopes of the servers.

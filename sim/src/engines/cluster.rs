@@ -18,6 +18,7 @@ use super::calm::Calm;
 use super::queue::{Queue, SimEvent};
 use super::timeline::{Timeline, is_crash_or_leave};
 use crate::checker::Facts;
+use crate::checker::convergence::STALL_MAX;
 use crate::checker::idle::Sent;
 use crate::checker::propagation::Timing;
 use crate::models::network::{Links, Plan, Process, Streams, parse_address};
@@ -121,6 +122,14 @@ impl<D: Document> Cluster<D> {
     /// Whether the cluster is a full mesh on a reliable network, without active faults.
     pub(super) fn is_healthy(&self) -> bool {
         self.calm.active().is_empty() && self.datagrams_pass()
+    }
+
+    /// How long repair may take to begin once faults have ended. If the sides of a partition have dropped each other
+    /// from their member tables, they meet again only through a seed.
+    pub(super) fn repair_begins_within(&self) -> Duration {
+        let timers = self.nodes[0].membership();
+        let may_have_dropped_members = timers.failed_retention < self.now.since(Instant::ZERO);
+        if may_have_dropped_members { STALL_MAX + timers.seed_refresh } else { STALL_MAX }
     }
 
     /// Whether the cluster is small enough for a full mesh. Leaves a margin for replaced machines, which stay in the

@@ -120,7 +120,8 @@ impl Pairs {
     /// A lagging replica must make progress.
     fn check_repair_progress<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>, hostile: &Hostile) {
         let since = cluster.calm.changed_at().max(cluster.calm.last_disturbance());
-        if cluster.calm.is_disturbed() || !cluster.calm.active().is_empty() || cluster.now.since(since) < STALL_MAX {
+        let is_calm = !cluster.calm.is_disturbed() && cluster.calm.active().is_empty();
+        if !is_calm || cluster.now.since(since) < cluster.repair_begins_within() {
             return;
         }
 

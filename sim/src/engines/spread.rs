@@ -106,8 +106,9 @@ pub(super) fn on_overdue<D: Document>(cluster: &mut Cluster<D>, cx: &mut Context
     } else {
         Duration::ZERO
     };
-    if healthy_for < STALL_MAX {
-        cluster.schedule(cluster.now + (STALL_MAX - healthy_for), SimEvent::Overdue(number));
+    let allowed = cluster.repair_begins_within();
+    if healthy_for < allowed {
+        cluster.schedule(cluster.now + (allowed - healthy_for), SimEvent::Overdue(number));
         return;
     }
 

@@ -28,6 +28,7 @@
 //! | `swarm` | the workloads and checkers of levels 2 and 3, and random mixes of them |
 //! | `servers` | level 2: whole servers on a virtual clock |
 //! | `store` | the store alone, on the disk of level 2 |
+//! | `references` | parts of the engine alone, against the reference models of the test kit |
 //! | `processes` | level 3: real processes in network namespaces |
 //! | `search` | runs many seeds, and shrinks failures |
 //! | `analysis` | pages and measurements |

@@ -175,7 +175,7 @@ pub fn write(cluster: &mut Cluster, node: usize, request: EditRequest, base: Eta
     write_on_kept(cluster, node, request, base, key, &mut None)
 }
 
-/// Like [`write`], for a driver that keeps the client's branch from one edit to the next.
+/// Like [`write()`], for a driver that keeps the client's branch from one edit to the next.
 pub fn write_on_kept(
     cluster: &mut Cluster,
     node: usize,

@@ -47,7 +47,8 @@ pub(super) fn false_alarm<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> O
 
     nodes.find_map(|node| {
         let (scope, _) = answers(cluster, node).into_iter().find(|(_, is_complete)| !is_complete)?;
-        let detail = format!("it holds all of {scope}, but does not call it complete");
+        let answer = cluster.active(node)?.engine.completeness(&scope, cluster.nodes[node].clock.read(cluster.now));
+        let detail = format!("it holds all of {scope}, but does not call it complete: {answer:?}");
         Some(Gap { invariant: Invariant::ViewsAgree, node, detail })
     })
 }

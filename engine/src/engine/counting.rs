@@ -93,6 +93,8 @@ pub(super) enum InEvent<'a> {
     Written([u64; 2]),
     /// The same for the changes of other nodes.
     Received([u64; 2]),
+    /// The same for the writes that stand for data which no run had counted.
+    Counted([u64; 2]),
     /// The replica stores a push with these writes under `ticket`.
     Pushed {
         ticket: Ticket,
@@ -259,6 +261,10 @@ impl Counting {
                 if is_first {
                     self.tell_zone_writes(cx, repair, now);
                 }
+            }
+            InEvent::Counted(counts) => {
+                self.on_written(cx, counts, now);
+                self.table.note(self.table.own_tag(), News::State);
             }
             InEvent::Received(counts) => self.table.note_received(counts),
             InEvent::Pushed { ticket, scope, first, count } => {
@@ -504,17 +510,6 @@ impl Counting {
         }
     }
 
-    /// Counts one more write of this node in these scopes, for data that no run counts.
-    fn count_uncounted_data(&mut self, cx: &mut Context<'_, impl Document>, scopes: [bool; 2], now: Instant) {
-        let added =
-            [0, 1].map(|scope| u64::from(scopes[scope] && cx.replica.index().root(&cx.scopes[scope]).count > 0));
-        if added != [0; 2] {
-            cx.replica.count_writes(added);
-            self.on_written(cx, added, now);
-            self.table.note(self.table.own_tag(), News::State);
-        }
-    }
-
     fn on_message(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -635,7 +630,15 @@ impl Counting {
             self.table.upgraded_at = Some(now);
         }
         let dropped = self.table.drop_retired();
-        self.count_uncounted_data(cx, dropped.map(|is_dropped| is_dropped || (was_mixed && !is_mixed)), now);
+        let is_uncounted = dropped.map(|is_dropped| is_dropped || (was_mixed && !is_mixed));
+
+        // One more write of this node stands for such data. Peers hear of it only once it is durable: after a crash,
+        // they would otherwise wait for a write that the next run knows nothing of.
+        let has_data = cx.scopes.each_ref().map(|scope| cx.replica.index().root(scope).count > 0);
+        let added = [0, 1].map(|scope| u64::from(is_uncounted[scope] && has_data[scope]));
+        if added != [0; 2] {
+            cx.replica.count_uncounted_data(added);
+        }
     }
 
     /// Tells the peers of new gaps, asks them about all gaps, and sets the time of the next review.

@@ -296,6 +296,7 @@ impl<D: Document> Engine<D> {
             Effect::NodeRefused => self.member_saves.handle_refused_node_record(),
 
             Effect::Received(counts) => self.run_counting(counting::InEvent::Received(counts), now),
+            Effect::Counted(counts) => self.run_counting(counting::InEvent::Counted(counts), now),
             Effect::Durable { authored, mut edits } => {
                 for own in edits.extract_if(.., |edit| Expirer::owns(edit.id)) {
                     self.run_expiry(expiry::InEvent::Deleted(own.id, Ok(own.edited)), now);

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::Replica;
 use crate::documents::Document;
-use crate::replication::store::batch::ChangeCounts;
+use crate::replication::store::batch::{ChangeCounts, Completion};
 use crate::replication::store::meta::{CHANGE_COUNTS, LAST_WRITES, MOVES, RUNS, meta_removal, meta_write};
 use crate::replication::store::records::decode;
 use crate::storage::{LOST_COMMITS_KEY, Table};
@@ -74,6 +74,15 @@ impl<D: Document> Replica<D> {
     pub(crate) fn count_writes(&mut self, added: [u64; 2]) {
         if !self.store.is_failed() {
             self.store.count_writes(added);
+        }
+    }
+
+    /// Stores writes of this node that stand for data which no run has counted. An effect reports when they are durable.
+    pub(crate) fn count_uncounted_data(&mut self, added: [u64; 2]) {
+        if !self.store.is_failed() {
+            // A batch adds up its completions when it closes, which it does only if it has a write.
+            self.store.count_writes([0; 2]);
+            self.store.then(Completion::Counted(added));
         }
     }
 

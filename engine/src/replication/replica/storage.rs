@@ -152,6 +152,7 @@ impl<D: Document> Replica<D> {
                 follow_ups.woken.push(key);
             }
             Completion::Purged { .. } => {}
+            Completion::Counted(counts) => cx.store.outbox.emit(Effect::Counted(counts)),
             Completion::Unsent => self.leaf.on_saved(),
             Completion::Unplaced { number } => recovery.unplaced.on_saved(&mut cx, number, now),
             Completion::Slice { key, number } => {
@@ -241,6 +242,8 @@ impl<D: Document> Replica<D> {
             match done {
                 Completion::Node => cx.store.outbox.emit(Effect::NodeRefused),
                 Completion::Update { .. } | Completion::Removed { .. } | Completion::Unsent => {}
+                // It waits for the next batch, because a write of its own would be refused again at once.
+                Completion::Counted(_) => cx.store.then(done),
                 Completion::Trimmed { .. } => cx.retained.abandon_trim(),
                 Completion::Purged { scope, firsts } => cx.retained.save_again(&scope, firsts),
                 Completion::Unplaced { number } => recovery.unplaced.on_refused(&mut cx, number),

@@ -59,6 +59,8 @@ pub(crate) enum Completion {
     Review { id: ReadId, answer: Vec<Reviewed> },
     /// The batch holds one of the changes that arrived together under this ticket.
     Ticket(Ticket),
+    /// The batch counts this many writes of this node in each scope, for data that no run has counted.
+    Counted([u64; 2]),
     /// The batch writes a leaf's count of unsent changes.
     Unsent,
     /// The batch removes a document's record. `deleted` is for the change feed.
@@ -122,6 +124,8 @@ impl ChangeCounts {
             if let Completion::Update { record, authored, .. } = done {
                 let kind = if authored.is_some() { &mut counts.written } else { &mut counts.received };
                 kind[scope_index(record.id.scope())] += 1;
+            } else if let Completion::Counted(written) = *done {
+                counts = counts.combine(Self { written, received: [0; 2] }, u64::saturating_add);
             }
         }
         counts

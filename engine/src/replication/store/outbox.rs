@@ -41,6 +41,8 @@ pub(crate) enum Effect {
     NodeRefused,
     /// The number of other nodes' changes that have become durable, for each scope.
     Received([u64; 2]),
+    /// The writes that stand for uncounted data have become durable, so many in each scope.
+    Counted([u64; 2]),
     /// Push these local changes, then answer their edits.
     Durable {
         authored: Vec<(DocumentId, Bytes)>,

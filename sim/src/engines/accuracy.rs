@@ -122,7 +122,9 @@ fn check_evidence<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, obser
 
     // An accusation with this server's id may come from a previous run or a duplicate.
     let is_only_process = here.start == 1 && node.duplicate.is_none() && node.duplicate_ended.is_none();
-    let is_from_own_probe = *by == here.engine.me().record.node && change.to == Status::Suspect && refused.is_empty();
+    // Gossip can return this server's own accusation after it has dropped the member from its table.
+    let is_own = *by == here.engine.me().record.node && change.from.is_some();
+    let is_from_own_probe = is_own && change.to == Status::Suspect && refused.is_empty();
     let probe_timeout = node.membership().probe_timeout_max;
     if is_only_process && is_from_own_probe && *unheard_for < probe_timeout {
         cx.report(Invariant::EvidenceHeld, observer, || {

@@ -45,7 +45,7 @@ pub(crate) struct Statement {
     pub(crate) run: RunTag,
     pub(crate) zone: ZoneHash,
     pub(crate) numbering: Numbering,
-    /// The runs just before this one that have written without meeting the cluster, oldest first.
+    /// The last runs before this one that have written without meeting the cluster, oldest first.
     pub(crate) predecessors: Vec<Predecessor>,
     /// The member's incarnation when it last stated its counts. A higher one voids the closing, and what was given up.
     pub(crate) incarnation: Incarnation,
@@ -63,7 +63,8 @@ pub(crate) enum Numbering {
     Counted {
         /// The first run on that disk.
         lineage: RunTag,
-        /// The counts at the start of the run, or at that of its first [`Predecessor`].
+        /// The counts at the start of the run. With [`Predecessor`]s, those at the end of the last run that has met the
+        /// cluster.
         from: [u64; 2],
     },
     /// The run has told no counts, so one write in each scope stands for all that it has held.

@@ -340,7 +340,7 @@ fn a_copy_from_before_the_last_start_lacks_only_the_later_writes() {
 
 #[test]
 fn an_older_copy_that_writes_and_restarts_in_isolation_does_not_hide_the_lost_writes() {
-    for restarts in [1, 4] {
+    for restarts in [1, 7] {
         let mut cluster = cluster(3);
         write(&mut cluster, 1, &zone(), 0..3);
         cluster.run(5_000);

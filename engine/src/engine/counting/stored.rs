@@ -171,7 +171,7 @@ fn own_run(
 /// Lets a new run state where its isolated predecessor has started. If that one had an older copy of the data, its
 /// writes may have raised the counts past those of the lost run, which the new run would then seem to continue.
 fn name_predecessor(own: &mut Statement, previous: &Statement) {
-    let Numbering::Counted { lineage, mut from } = previous.numbering else { return };
+    let Numbering::Counted { lineage, from } = previous.numbering else { return };
     let counts = previous.counts.map(|count| count.writes);
     if counts == from {
         return;
@@ -179,8 +179,9 @@ fn name_predecessor(own: &mut Statement, previous: &Statement) {
 
     own.predecessors.clone_from(&previous.predecessors);
     own.predecessors.push(Predecessor { run: previous.run, counts });
+    // A peer that has last heard of the dropped run takes its writes for lost. That errs towards a warning.
     if own.predecessors.len() > PREDECESSORS_MAX {
-        from = own.predecessors.remove(0).counts;
+        own.predecessors.remove(0);
     }
     own.numbering = Numbering::Counted { lineage, from };
 }

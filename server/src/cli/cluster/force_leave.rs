@@ -111,15 +111,15 @@ async fn remove_failed(client: &Client, args: &ForceLeaveArgs) -> Result<(), Cli
 
 async fn remove(client: &Client, request: &ForceLeaveRequest) -> Result<Received<MemberOutcome>, CliError> {
     let answer = send::<MemberOutcome>(client, Method::DELETE, "/api/cluster", request).await?;
+    let name = printable(answer.name.as_deref().unwrap_or(&answer.id));
     for missing in &answer.missing {
-        eprintln!("{}", printable(&format!("warning: this server may lack {missing}; keep that server's disk")));
+        eprintln!("warning: this server may lack {}; keep the disk of {name}", printable(&missing.to_string()));
     }
     if let Some(zone) = answer.closed_zone.as_deref().map(printable) {
         eprintln!(
             "warning: no live server is known to hold zone {zone}; if none does, its documents return only with one of its earlier servers, or from a backup of the zone"
         );
     } else if answer.unconfirmed && answer.missing.is_empty() {
-        let name = printable(answer.name.as_deref().unwrap_or(&answer.id));
         eprintln!("warning: this server cannot tell whether it has the last writes of {name}; keep that server's disk");
     }
     Ok(answer)

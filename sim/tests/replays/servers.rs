@@ -5,18 +5,18 @@ use knot_sim::checker::Invariant;
 use knot_sim::l2::{Defect, Planted, run};
 use knot_sim::scenario::Scenario;
 
-use crate::binary::knot_sim;
+use crate::binary::{json, knot_sim, path};
 use crate::corpus;
 use crate::faults::assert_holds_unless;
-use crate::scenarios::{assert_passes, built_in, scenario, violates};
+use crate::scenarios::{built_in, scenario, violates};
 
 #[test]
 fn the_corpus_passes() {
     let files = corpus("corpus-level-2");
     assert!(files.len() >= 2);
     for file in files {
-        let text = std::fs::read_to_string(&file).expect("readable");
-        assert_passes(&file.display().to_string(), &run(scenario(&text), Planted::default()));
+        let report = json(&["replay", path(&file), "--level", "2", "--json"], 0);
+        assert!(report["counts"]["acknowledged"].as_u64() > Some(0) && report["settled_us"].is_u64(), "{report}");
     }
 }
 

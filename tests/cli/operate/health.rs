@@ -3,7 +3,7 @@
 use serde_json::json;
 use steps::operate::Shell;
 use support::accounts::{create_administrator, create_user, log_in};
-use support::{Client, Server, Setup, cluster, copy_folder, free_port, wait_until};
+use support::{Client, Server, Setup, cluster, copy_folder, free_port, wait_for, wait_until};
 
 /// The value of the first series that begins with these words.
 fn metric(client: &Client, series: &str) -> Option<u64> {
@@ -192,7 +192,19 @@ fn a_server_counts_the_writes_that_an_older_copy_of_its_disk_lacks_until_they_ar
     let shell = Shell::on(&servers[0]);
     shell.expect("knot status", 1, "in zone:au, this server lacks 12 writes of n0, the oldest from");
 
-    shell.expect("knot cluster give-up", 0, "zone:au: gave up 12 writes of n0");
+    assert_gives_up(&shell, "zone:au: gave up 12 writes of n0");
     wait_until("it is complete", || cluster::status(&servers[0])["completeness"][1]["state"] == "complete");
-    shell.expect("knot cluster give-up", 0, "no writes to give up");
+    assert_gives_up(&shell, "no writes to give up");
+}
+
+/// The server refuses while it fetches a peer's writes, even those so recent that it is complete without them.
+fn assert_gives_up(shell: &Shell, words: &str) {
+    const CONFLICT: i32 = 6;
+    let output = wait_for("the server no longer fetches", cluster::JOIN_TIMEOUT, || {
+        let output = shell.command("knot cluster give-up 2>&1").output().unwrap();
+        (output.status.code() != Some(CONFLICT)).then_some(output)
+    });
+
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success() && text.contains(words), "{text}");
 }

@@ -45,6 +45,19 @@ fn zone_with_failed_link() -> Cluster {
     cluster
 }
 
+/// Both servers of the zone have stopped. Also returns a copy of server 1's disk that lacks five writes, which only that
+/// server holds.
+fn stopped_zone_with_older_copy() -> (Cluster, Disk) {
+    let mut cluster = cluster(3);
+    write(&mut cluster, 1, &zone(), 0..3);
+    cluster.run(5_000);
+    let older = cluster.nodes[1].disk.clone();
+    stop(&mut cluster, 0, &[]);
+    write(&mut cluster, 1, &zone(), 3..8);
+    stop(&mut cluster, 1, &[0]);
+    (cluster, older)
+}
+
 /// Returns how many writes the server has given up.
 fn give_up(cluster: &mut Cluster, node: usize) -> u64 {
     let scopes = cluster.nodes[node].engine.give_up_missing_writes(cluster.now).unwrap();
@@ -285,13 +298,7 @@ fn the_count_of_missing_writes_falls_during_a_repair() {
 
 #[test]
 fn an_older_copy_of_a_disk_is_behind_until_an_operator_gives_the_later_writes_up() {
-    let mut cluster = cluster(3);
-    write(&mut cluster, 1, &zone(), 0..3);
-    cluster.run(5_000);
-    let older = cluster.nodes[1].disk.clone();
-    stop(&mut cluster, 0, &[]);
-    write(&mut cluster, 1, &zone(), 3..8);
-    stop(&mut cluster, 1, &[0]);
+    let (mut cluster, older) = stopped_zone_with_older_copy();
 
     // The new writes use the numbers of the lost ones again.
     cluster.heal();
@@ -341,13 +348,7 @@ fn a_copy_from_before_the_last_start_lacks_only_the_later_writes() {
 #[test]
 fn an_older_copy_that_writes_and_restarts_in_isolation_does_not_hide_the_lost_writes() {
     for restarts in [1, 7] {
-        let mut cluster = cluster(3);
-        write(&mut cluster, 1, &zone(), 0..3);
-        cluster.run(5_000);
-        let older = cluster.nodes[1].disk.clone();
-        stop(&mut cluster, 0, &[]);
-        write(&mut cluster, 1, &zone(), 3..8);
-        stop(&mut cluster, 1, &[0]);
+        let (mut cluster, older) = stopped_zone_with_older_copy();
 
         cluster.start(1, older);
         write_and_restart_in_isolation(&mut cluster, restarts);

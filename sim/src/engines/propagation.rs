@@ -192,6 +192,13 @@ fn detection_bound<D: Document>(cluster: &Cluster<D>, end: ProcessEnd, timing: &
     if cluster.timeline.quiet_before() < SETTLED {
         return None;
     }
+
+    // If no running server has seen the end, each waits for the members of its previous run before it gives them up.
+    let has_seen_end = |node: usize| cluster.active(node).is_some_and(|here| here.since <= end.at);
+    if !(0..cluster.nodes.len()).any(has_seen_end) {
+        return (!end.left_gracefully).then(|| timing.config.restored_grace + timing.silence());
+    }
+
     if end.left_gracefully {
         return Some(timing.leave());
     }

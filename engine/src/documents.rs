@@ -38,6 +38,7 @@
 //! | edit it | `has_applied` to recognise a retry, and then `edit_signed` with a [`Signature`] |
 //! | read it | `value` and `conflicts` |
 //! | take a snapshot | `compact` |
+//! | apply long concurrent branches | `apply_page` for each [`Page`], and `checkpoint` in between |
 //! | remove the duplicates of retries and replays | `correction`, and then `edit_signed` with its result |
 //! | replay a late change | `as_automerge`, because `replay` works on that type alone, and then `edit_signed` |
 //!
@@ -505,6 +506,29 @@ pub struct Trial<D> {
     pub refused: Vec<(ChangeHash, Quarantine)>,
 }
 
+/// Consecutive changes of a log that is too long to hold at once.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub struct Page<'a> {
+    /// The changes, which need not be verified.
+    pub changes: &'a [Bytes],
+    /// The dependencies of the changes in later pages, and what [`NotApplied::Pruned`] has named before. Those that are
+    /// themselves in later pages may be left out.
+    pub awaited: &'a BTreeSet<ChangeHash>,
+    /// Whether the document is used after this page. Otherwise it is fit only for the next page, and for a checkpoint.
+    pub is_last: bool,
+}
+
+/// Why a document has not taken a [`Page`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum NotApplied {
+    /// It has dropped values that were live after these changes. Start again, and await them in every page.
+    Pruned(BTreeSet<ChangeHash>),
+    /// A change may be invalid. Only a [trial](Document::trial) of the whole log can tell.
+    Invalid,
+}
+
 /// A replicable document type. All methods must be deterministic.
 pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// Whether [`Document::compact`] is implemented.
@@ -569,6 +593,42 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// # Errors
     /// If `self` is unusable and must be rebuilt from its log.
     fn trial(self, candidates: &[Bytes]) -> Result<Trial<Self>, Quarantine>;
+
+    /// Applies the next page of a log. The document keeps only the values that the later pages can name.
+    ///
+    /// # Errors
+    /// Unless a [trial](Document::trial) would accept all changes, and the document has what they need.
+    #[doc(hidden)]
+    fn apply_page(self, page: Page<'_>) -> Result<Self, NotApplied> {
+        let trial = self.trial(page.changes).map_err(|_| NotApplied::Invalid)?;
+        if trial.refused.is_empty() { Ok(trial.document) } else { Err(NotApplied::Invalid) }
+    }
+
+    /// Replaces the encoded changes in memory with a checkpoint and returns that, if they have at least `bytes_min`
+    /// bytes. `awaited` is as in a [`Page`].
+    ///
+    /// Afterwards the document takes changes only through [`Document::apply_page`], and has no earlier cut.
+    ///
+    /// # Errors
+    /// If the document is unusable, and must be rebuilt from its log.
+    #[doc(hidden)]
+    fn checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>, bytes_min: usize) -> Result<Option<Bytes>, NotApplied> {
+        let _ = (awaited, bytes_min);
+        Ok(None)
+    }
+
+    /// The document at a [checkpoint](Document::checkpoint) that this release has made after the snapshot. `None` for
+    /// any other bytes, and if the checkpoint has dropped values that were live after one of the `needed` changes.
+    #[doc(hidden)]
+    fn resume_checkpoint(
+        id: &DocumentId,
+        snapshot: Option<(&Cut, &Bytes)>,
+        checkpoint: &Bytes,
+        needed: &BTreeSet<ChangeHash>,
+    ) -> Option<Self> {
+        let _ = (id, snapshot, checkpoint, needed);
+        None
+    }
 
     /// Like [`Document::trial`], if the changes are few and small. Otherwise it applies none, and returns false.
     ///
@@ -739,8 +799,8 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     #[doc(hidden)]
     fn stop_pruning(&mut self) {}
 
-    /// Makes the document drop overwritten values as if its history were long. Only a simulation calls this.
-    #[cfg(feature = "planted")]
+    /// Makes the document drop overwritten values before each change. Only simulations and tests call this.
+    #[cfg(any(feature = "planted", feature = "self-checks"))]
     #[doc(hidden)]
     fn prune_eagerly(&mut self) {}
 

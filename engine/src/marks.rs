@@ -207,7 +207,7 @@ marks! {
 #[doc(hidden)]
 pub const RECOVERY: &[Mark] = MARKS.split_at(place("late change replayed") as usize).1;
 
-/// The marks of expiry and retention. Only the [`Listener`] sees them, so a search can aim at them, and the plain
+/// The marks of expiry, retention and long branches. Only the [`Listener`] sees them, so a search can aim at them, and the plain
 /// campaigns of the engine need not reach them.
 #[doc(hidden)]
 pub const UPKEEP: &[Mark] = &[
@@ -227,6 +227,16 @@ pub const UPKEEP: &[Mark] = &[
     Mark { name: "purge learned", why: "a peer's purge is stored" },
     Mark { name: "purged document found", why: "a returning node drops or lists what the cluster has purged" },
     Mark { name: "old tombstone edited", why: "a new document can race the purge of its predecessor" },
+    // Long branches
+    Mark { name: "parent was pruned", why: "a change builds on a version that the state has dropped" },
+    Mark { name: "repeated change was pruned", why: "a retry needs the version after the first attempt" },
+    Mark { name: "pruned between branches", why: "a pruned state keeps the version of each branch" },
+    Mark { name: "loaded in pages", why: "a long log is applied with one page in memory" },
+    Mark { name: "backlog left on disk", why: "content that lags catches up from the disk" },
+    Mark { name: "checkpoint stored", why: "a checkpoint holds all that later changes and corrections need" },
+    Mark { name: "checkpoint resumed", why: "a load begins at a checkpoint only if that belongs to the log" },
+    Mark { name: "version was dropped", why: "a load starts again for a version that its checkpoint lacks" },
+    Mark { name: "trim made a checkpoint", why: "a trim passes long branches with one page in memory" },
     // Newcomers and returns
     Mark { name: "first fetch begun", why: "a restart does not end the first sync" },
     Mark { name: "first sync ended", why: "a server stores its members before it is done" },

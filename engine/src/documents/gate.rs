@@ -27,6 +27,7 @@
 mod cut;
 mod deadlines;
 mod dots;
+mod pages;
 mod work;
 
 use std::cell::OnceCell;
@@ -34,6 +35,7 @@ use std::collections::BTreeSet;
 
 pub use self::cut::Cut;
 pub use self::deadlines::DeadlineEffect;
+pub(crate) use self::work::BYTES_PER_OP;
 use super::{Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, Quarantine};
 use crate::identity::ChangeHash;
 use crate::time::Wall;

@@ -22,6 +22,8 @@
 //! 7. A rebuild begins to replace the rows.
 //! 8. The rebuild has ended.
 //!
+//! Between two jobs, the content of a long log is in `AwaitsPage`, until storage has read the next of its [`pages`].
+//!
 //! A new document goes from `Absent` straight to `Ready`. Content is discarded, also while it is in a job, if a change
 //! in it is quarantined in favour of another with the same actor and sequence number, or the disk refuses its batch.
 //!
@@ -44,7 +46,7 @@
 //!
 //! | To | Read |
 //! |---|---|
-//! | bring a document into memory | [`load`], [`update`] |
+//! | bring a document into memory | [`load`], [`update`], [`pages`] |
 //! | take a peer's change | [`admit`], [`orphans`], [`append`] |
 //! | serve a client | [`edit`], [`renewal`], [`read`], [`prepare`], [`value`] |
 //! | learn which late changes a document has replayed | [`replays`] |
@@ -59,6 +61,7 @@ mod document;
 pub(crate) mod edit;
 pub(crate) mod load;
 mod orphans;
+pub(crate) mod pages;
 pub(crate) mod prepare;
 pub(crate) mod queue;
 mod read;
@@ -75,6 +78,7 @@ use std::ops::RangeBounds;
 use self::cache::Cache;
 pub(crate) use self::compaction::Compaction;
 use self::document::{ContentState, OpenDocument};
+use self::load::Upkeep;
 use self::orphans::Orphans;
 use self::prepare::Prepared;
 use self::queue::{Incoming, Task, Waiter};
@@ -255,7 +259,7 @@ impl<D: Document> Documents<D> {
     /// Call before each step. Returns whether anything waits for the document.
     pub(crate) fn begin_step(&mut self, key: &DocKey) -> bool {
         let Some(open) = self.cache.get_mut(key) else { return false };
-        if open.waiters.is_empty() || !matches!(open.state(), ContentState::Ready(_) | ContentState::InJob(_)) {
+        if open.waiters.is_empty() || !(open.is_ready() || open.is_in_job()) {
             open.trials_awaited = 0;
         }
         open.is_awaited()
@@ -273,11 +277,6 @@ impl<D: Document> Documents<D> {
         // Incoming changes wait, because the load can begin only while the whole log is durable.
         if open.wants_content && !open.awaits_rows() {
             return DocumentStep::again_if(self.start_content(store, key));
-        }
-
-        // A peer can send large changes faster than jobs apply them, and they would pile up in memory.
-        if open.is_in_job() && open.has_large_backlog() {
-            return DocumentStep::Blocked;
         }
 
         if open.trials_awaited < TRIALS_AWAITED_MAX
@@ -308,7 +307,10 @@ impl<D: Document> Documents<D> {
     pub(crate) fn next_request(&mut self, store: &mut Store, key: DocKey) -> RequestStep<D> {
         let Some(open) = self.cache.get_mut(&key) else { return RequestStep::Blocked };
         match open.state() {
-            ContentState::Loading(_) | ContentState::InJob(_) | ContentState::Rewriting => RequestStep::Blocked,
+            ContentState::Loading(_)
+            | ContentState::AwaitsPage(..)
+            | ContentState::InJob(_)
+            | ContentState::Rewriting => RequestStep::Blocked,
             ContentState::Absent => {
                 if self.start_content(store, key) {
                     RequestStep::Again
@@ -316,11 +318,19 @@ impl<D: Document> Documents<D> {
                     RequestStep::Blocked
                 }
             }
-            ContentState::Ready(_) if open.unapplied.is_empty() => self.prepare_or_serve(store, key),
+            ContentState::Ready(_) if open.is_current() => self.prepare_or_serve(store, key),
+            ContentState::Ready(_) if open.paging.is_behind() => {
+                // The pages that were on disk together count as one trial.
+                if open.paging.begin_round() {
+                    open.trials_awaited = open.trials_awaited.saturating_add(1);
+                }
+                self.load_page(store, key);
+                RequestStep::Blocked
+            }
             ContentState::Ready(_) => {
                 open.trials_awaited = open.trials_awaited.saturating_add(1);
                 sometimes!("tried on content");
-                self.begin_update(store, &key, None).map_or(RequestStep::Blocked, RequestStep::Trial)
+                self.begin_update(store, &key, Upkeep::None).map_or(RequestStep::Blocked, RequestStep::Trial)
             }
         }
     }
@@ -328,13 +338,13 @@ impl<D: Document> Documents<D> {
     /// Takes the first waiter of a document whose content is current, unless a job must prepare it.
     fn prepare_or_serve(&mut self, store: &mut Store, key: DocKey) -> RequestStep<D> {
         let Some(open) = self.cache.get_mut(&key) else { return RequestStep::Blocked };
-        assert!(open.is_ready() && open.unapplied.is_empty(), "a request sees only current content");
+        assert!(open.is_ready() && open.is_current(), "a request sees only current content");
 
         if open.needs_preparation(store) {
             // Incoming changes must wait for the job, or they would outdate its result. At this count, `next_step`
             // admits none.
             open.trials_awaited = TRIALS_AWAITED_MAX;
-            let update = self.compact_if_due(store, key).or_else(|| self.begin_update(store, &key, None));
+            let update = self.compact_if_due(store, key).or_else(|| self.begin_update(store, &key, Upkeep::None));
             return update.map_or(RequestStep::Blocked, RequestStep::Trial);
         }
 
@@ -360,6 +370,11 @@ impl<D: Document> Documents<D> {
         if matches!(open.state(), ContentState::Absent) {
             // The next load waits for all pending writes, and reads these changes from storage.
             open.unapplied.clear();
+        } else if !open.awaits_rows()
+            && !open.unapplied.is_empty()
+            && let Some(record) = store.index().record(key)
+        {
+            open.leave_backlog_on_disk(record.changes as usize);
         }
         planted!(store.faults(), PersistWakesNobody, return false);
         open.is_awaited()

@@ -15,6 +15,9 @@ pub mod edits;
 pub mod forge;
 pub mod laws;
 pub mod node;
+#[cfg(feature = "self-checks")]
+#[doc(hidden)]
+pub mod pages;
 #[doc(hidden)]
 #[expect(clippy::unwrap_used, reason = "a panic fails the test or the run")]
 pub mod partitions;

@@ -2,6 +2,7 @@
 
 mod arrays;
 mod both_paths;
+mod branches;
 mod compacting;
 mod convergence;
 mod creating;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Editor, Scope};
-use knot_engine::{EditOptions, EditRequest, Event, Limits, Output, ReadError, Retention, StorageEvent, Table, Wall};
+use knot_engine::{
+    EditOptions, EditRequest, Event, Limits, Output, ReadError, Retention, StorageEvent, Table, Wall, knobs,
+};
 use knot_testkit::disk::{chunks, scan};
 use knot_testkit::{Disk, TestNode, id};
 use serde_json::{Value, json};
@@ -228,20 +230,24 @@ fn trim(node: &mut Node) {
 }
 
 #[test]
-fn large_changes_wait_in_their_queue_while_a_job_has_the_content() {
+fn large_changes_are_stored_and_leave_memory_while_a_job_has_the_content() {
     let mut author = AutomergeDocument::new(&document());
     let mut next_change = |turn: usize| {
         let edit = Edit::Put(json!({"text": turn.to_string().repeat(if turn == 0 { 100_000 } else { 400_000 })}));
         vec![author.edit(&Actor(vec![2; 24].into()), &edit, turn == 0, Wall(1)).unwrap().unwrap().chunk]
     };
+    knobs::set([("log_page_bytes".to_owned(), 500_000)].into());
     let mut node = start(Disk::new());
     let peer = node.connect_from(2, "au");
     assert!(node.push(peer, &document(), next_change(0)));
 
     node.faults.drops_jobs = true;
     node.edit(EditRequest::new(document(), Edit::MergePatch(json!({"a": 1}))));
-    let are_stored = [1, 2, 3, 4].map(|turn| node.push(peer, &document(), next_change(turn)));
-    assert_eq!(are_stored, [true, true, true, false]);
+    for turn in 1..=5 {
+        assert!(node.push(peer, &document(), next_change(turn)));
+    }
+    let cached = node.engine.caches().into_iter().find(|cache| cache.name == "document_cache_bytes").unwrap();
+    assert!(cached.depth < 500_000, "{} bytes", cached.depth);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod absences;
 mod acknowledgements;
+mod branches;
 mod circuits;
 mod completeness;
 mod counts;

@@ -25,6 +25,7 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("batches_in_flight", &[1, 2], "the batches that wait for the disk"),
     knob("bulk_creations", &[2, 4], "the creations that count as a bulk load"),
     knob("inline_bytes", &[0, 300], "the changes that the engine applies without a job"),
+    knob("log_page_bytes", &[1, 400, 3000], "the changes that a document loads or keeps unapplied at a time"),
     knob("large_document_bytes", &[1, 2000], "the size from which the cache counts a document as large"),
     knob("token_searched_changes", &[1, 4], "the changes that a causal token is sought in, before the log is read"),
     knob("expiry_checked", &[1, 3], "the expired documents in one check with the peers"),

@@ -62,7 +62,7 @@ pub(super) fn next(
     may_correct: &dyn Fn(&Actor) -> bool,
 ) -> Option<Correction> {
     if let Some(delete) = state.revivals.take_undone(&state.history, &state.replays)
-        && let Some(correction) = deletes::delete_again(&delete, source.changes(), may_correct)
+        && let Some(correction) = deletes::delete_again(&delete, source, may_correct)
     {
         return Some(correction);
     }

@@ -24,13 +24,13 @@ use crate::documents::automerge::corrections;
 use crate::documents::automerge::format::{Encoded, Receipt, chunk, genesis, requests};
 use crate::documents::automerge::legacy::{self, LegacyValue};
 use crate::documents::automerge::state::{
-    Built, DocumentState, HeldChange, Source, StateImage, provenance, single, snapshot,
+    Built, DocumentState, HeldChange, Origin, Source, StateImage, provenance, single, snapshot,
 };
 use crate::documents::automerge::write::{Drafted, Plan, cost};
 use crate::documents::lineage::{OperationId, ReplayRecord};
 use crate::documents::{
     Actor, Authored, ChangeHeader, Conflict, Correction, Cut, DeadlineEffect, Document, DocumentId, Edit, EditRefused,
-    Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine, Signature, Trial, lifetime,
+    Editor, IdempotencyKey, Lifetime, Lineage, Malformed, NotApplied, Page, Quarantine, Signature, Trial, lifetime,
 };
 use crate::identity::ChangeHash;
 use crate::time::Wall;
@@ -88,7 +88,7 @@ impl Document for AutomergeDocument {
     ) -> Option<Self> {
         let genesis = genesis(id);
         let image = match snapshot {
-            Some((cut, snapshot_bytes)) => Some(StateImage::from_stored(image, genesis, cut, snapshot_bytes)?),
+            Some(_) => Some(StateImage::from_stored(image, origin(genesis, snapshot))?),
             None => None,
         };
         let changes = changes.map(|(chunk, hash)| {
@@ -96,7 +96,7 @@ impl Document for AutomergeDocument {
             Some(Authored { chunk: chunk.clone(), header })
         });
 
-        let mut built = Built::from_changes(&Source::new(genesis, image), changes.collect::<Option<_>>()?)?;
+        let mut built = Built::from_changes(&Source::new(genesis, image), &changes.collect::<Option<Vec<_>>>()?)?;
         let (source, state) = built.parts();
         (!legacy::may_have_value(source, state)).then(|| Self::from_built(built))
     }
@@ -104,6 +104,30 @@ impl Document for AutomergeDocument {
     fn take_image(&mut self, bytes_min: usize) -> Option<Bytes> {
         let image = self.built.source().image().filter(|image| image.bytes().len() >= bytes_min)?;
         std::mem::take(&mut self.has_new_image).then(|| image.bytes().clone())
+    }
+
+    fn apply_page(mut self, page: Page<'_>) -> Result<Self, NotApplied> {
+        catch_unwind(AssertUnwindSafe(|| self.built.apply_page(page))).map_err(|_panic| NotApplied::Invalid)??;
+        self.choose_rules();
+        Ok(self)
+    }
+
+    fn checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>, bytes_min: usize) -> Result<Option<Bytes>, NotApplied> {
+        let made = catch_unwind(AssertUnwindSafe(|| self.built.checkpoint(awaited, bytes_min)));
+        let checkpoint = made.map_err(|_panic| NotApplied::Invalid)??;
+        self.has_new_image &= checkpoint.is_none();
+        Ok(checkpoint)
+    }
+
+    fn resume_checkpoint(
+        id: &DocumentId,
+        snapshot: Option<(&Cut, &Bytes)>,
+        checkpoint: &Bytes,
+        needed: &BTreeSet<ChangeHash>,
+    ) -> Option<Self> {
+        let genesis = genesis(id);
+        let image = StateImage::from_stored(checkpoint, origin(genesis, snapshot))?;
+        Built::from_checkpoint(Source::new(genesis, Some(image)), needed).map(Self::from_built)
     }
 
     fn trial_quickly(&mut self, candidates: &[Bytes]) -> Result<bool, Quarantine> {
@@ -258,7 +282,7 @@ impl Document for AutomergeDocument {
         self.built.stop_pruning();
     }
 
-    #[cfg(feature = "planted")]
+    #[cfg(any(feature = "planted", feature = "self-checks"))]
     fn prune_eagerly(&mut self) {
         self.built.parts().0.prune_eagerly();
     }
@@ -331,7 +355,8 @@ impl AutomergeDocument {
 
     fn from_snapshot(genesis: ChangeHash, cut: &Cut, snapshot_bytes: &Bytes) -> Option<Self> {
         let state = catch_unwind(AssertUnwindSafe(|| snapshot::decode(genesis, cut, snapshot_bytes))).ok()??;
-        let source = Source::new(genesis, Some(StateImage::new(&state, genesis, cut, snapshot_bytes)));
+        let source =
+            Source::new(genesis, Some(StateImage::new(&state, &[], origin(genesis, Some((cut, snapshot_bytes))))));
         Some(Self { has_new_image: true, ..Self::from_built(Built::with_state(source, state)) })
     }
 
@@ -355,6 +380,10 @@ impl AutomergeDocument {
             document.json(usize::MAX) == self.json(usize::MAX) && document.conflicts() == self.conflicts();
         reads_the_same.then_some((document, snapshot_bytes))
     }
+}
+
+fn origin(genesis: ChangeHash, snapshot: Option<(&Cut, &Bytes)>) -> Origin {
+    Origin::new(genesis, snapshot.map(|(cut, bytes)| (cut, &bytes[..])))
 }
 
 /// Encodes the state at `cut`, and returns it with the changes after the cut.

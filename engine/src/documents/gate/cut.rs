@@ -456,7 +456,7 @@ impl Log {
     }
 
     /// The heads that the log had when `last` was its last ordinal.
-    fn heads_at(&self, last: u32) -> Vec<u32> {
+    pub(super) fn heads_at(&self, last: u32) -> Vec<u32> {
         let mut heads = vec![GENESIS_ORDINAL];
         for ordinal in 1..=last {
             advance_heads(&mut heads, self.deps_at(ordinal), ordinal);

@@ -5,7 +5,7 @@
 use super::{Log, to_u32};
 
 /// This many bytes of a change take as much memory and time as one operation.
-const BYTES_PER_OP: usize = 40;
+pub(crate) const BYTES_PER_OP: usize = 40;
 
 /// The work of the changes after a log's cut.
 #[derive(Clone, Copy, Debug, Default)]

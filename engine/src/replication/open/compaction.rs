@@ -20,12 +20,18 @@
 //! One measure cannot replace the two. Small changes cost mainly their rows, and a limit on work that suits rewrites
 //! would let 10,000 of them gather. Counting each as a large one would compact a large document far too often.
 //!
+//! Concurrent branches leave no cut until a change has merged them. A compaction that finds none has the content make
+//! a [checkpoint](super::pages) instead.
+//!
 //! Each open document adapts its limits: `changes_max` and `work_max` say when the next compaction is due, and
 //! `changes_kept` how many recent changes that leaves. `Snapshot::kept` is no count, but the encoded state.
 
 use super::Documents;
 use super::document::{ContentState, OpenDocument};
+use super::load::Upkeep;
+use super::pages::page_bytes;
 use super::update::ContentUpdate;
+use crate::documents::gate::BYTES_PER_OP;
 use crate::documents::{Cut, Document, Log};
 use crate::replication::store::Store;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot};
@@ -44,6 +50,8 @@ const WORK_PER_CHANGE: usize = 512;
 const LARGEST_CHANGES_MIN: usize = 8;
 /// The compaction of a heavy log leaves this share of its work for concurrent edits.
 const WORK_KEPT_SHARE: usize = 4;
+/// Late changes make a compaction keep no more than this many times the work of a heavy log.
+const LATE_WORK_KEPT_FACTOR: usize = 4;
 /// A compaction applies the whole log again, so it must replace at least this share of a heavy log's work.
 const WORK_REPLACED_SHARE: usize = 4;
 /// A document with fewer changes than this share of [`Compaction::after`] has no snapshot, so no load looks for one.
@@ -71,6 +79,11 @@ enum DueCompaction {
 }
 
 impl DueCompaction {
+    const fn kept(self) -> usize {
+        let (Self::Long { kept } | Self::Heavy { kept, .. }) = self;
+        kept
+    }
+
     fn cut(self, log: &Log) -> Option<Cut> {
         let (kept, kept_min) = match self {
             Self::Long { kept } => return log.cut(kept),
@@ -108,17 +121,28 @@ impl Compaction {
 
     fn due<D>(self, log: &Log, open: &OpenDocument<D>) -> Option<DueCompaction> {
         let work = log.work();
-        let heavy_work = self.heavy_work_min().max(open.work_max).max(work.largest * LARGEST_CHANGES_MIN);
-        let may_be_cut = log.len() >= self.first_snapshot() && log.changes_after_cut() >= open.changes_kept * 2;
-        if work.total >= heavy_work && may_be_cut {
-            let kept_min = open.changes_kept.max(1);
+        let usual_heavy_work = self.heavy_work_min().max(work.largest * LARGEST_CHANGES_MIN);
+        let heavy_work = usual_heavy_work.max(open.work_max);
+        let is_heavy = work.total >= heavy_work && log.len() >= self.first_snapshot();
+        let is_long = log.changes_after_cut() >= open.changes_max.max(self.after);
+        if !is_heavy && !is_long {
+            return None;
+        }
+
+        let work_kept_max = usual_heavy_work.saturating_mul(LATE_WORK_KEPT_FACTOR);
+        let changes_kept = if work.total > work_kept_max {
+            open.changes_kept.min(log.latest_within(work_kept_max))
+        } else {
+            open.changes_kept
+        };
+        if is_heavy && log.changes_after_cut() >= changes_kept * 2 {
+            let kept_min = changes_kept.max(1);
             let kept = log.latest_within(heavy_work / WORK_KEPT_SHARE).min(self.kept).max(kept_min);
             return Some(DueCompaction::Heavy { kept, kept_min });
         }
 
-        let kept = self.kept.max(open.changes_kept);
-        let is_long = log.changes_after_cut() >= open.changes_max.max(self.after).max(kept * 2);
-        is_long.then_some(DueCompaction::Long { kept })
+        let kept = self.kept.max(changes_kept);
+        (is_long && log.changes_after_cut() >= kept * 2).then_some(DueCompaction::Long { kept })
     }
 
     /// The work at which the log after a snapshot is worth the next one.
@@ -203,14 +227,44 @@ impl<D: Document> Documents<D> {
         }
 
         match open.state() {
-            ContentState::Loading(_) | ContentState::InJob(_) | ContentState::Rewriting => {}
+            ContentState::Loading(_)
+            | ContentState::AwaitsPage(..)
+            | ContentState::InJob(_)
+            | ContentState::Rewriting => {}
             ContentState::Absent => open.wants_content = true,
-            ContentState::Ready(_) => match due.cut(log) {
-                Some(cut) => return self.begin_update(store, &key, Some(cut)),
-                None => self.postpone_compaction(key),
-            },
+            ContentState::Ready(_) if open.paging.is_behind() => self.load_page(store, key),
+            ContentState::Ready(_) => return self.compact_or_checkpoint(store, key, due),
         }
         None
+    }
+
+    /// Returns the job that compacts content which is ready. If the log has no cut for that, the next attempt follows
+    /// after about a page of changes at the latest, and the job may make a checkpoint.
+    fn compact_or_checkpoint(
+        &mut self,
+        store: &mut Store,
+        key: DocKey,
+        due: DueCompaction,
+    ) -> Option<Box<ContentUpdate<D>>> {
+        let open = self.cache.get_mut(&key)?;
+        let log = open.log.as_ref()?;
+        let content_start = open.paging.checkpoint_at().unwrap_or(log.start());
+        let cut = due.cut(log);
+        let changes_left = cut.as_ref().map(|cut| log.len() - cut.changes() as usize);
+        if let Some(cut) = cut.filter(|cut| cut.changes() as usize >= content_start) {
+            return self.begin_update(store, &key, Upkeep::Compact(cut));
+        }
+
+        // A cut that follows the end of the log will soon pass the checkpoint, unless a new one keeps it from that.
+        let is_cut_near = changes_left.is_some_and(|left| left <= 2 * due.kept());
+        let page_work = page_bytes() / BYTES_PER_OP;
+        let needs_checkpoint = !is_cut_near && log.work_from(content_start) >= page_work;
+
+        let work_max = log.work().total + page_work.max(1);
+        self.postpone_compaction(key);
+        let open = self.cache.get_mut(&key)?;
+        open.work_max = open.work_max.min(work_max);
+        if needs_checkpoint { self.begin_update(store, &key, Upkeep::Checkpoint) } else { None }
     }
 
     /// Cuts the log at the snapshot that a job has made, and stores that snapshot. `log_len` is the length of the log
@@ -236,6 +290,8 @@ impl<D: Document> Documents<D> {
         open.base = None;
         open.start_before = None;
         open.has_no_snapshots = false;
+        let had_checkpoint = open.paging.checkpoint_at().is_some();
+        open.paging.on_compacted();
 
         // Late changes double this number, and each compaction lets it decay.
         open.changes_kept -= open.changes_kept / 4;
@@ -253,6 +309,9 @@ impl<D: Document> Documents<D> {
                 store.write(snapshot.write(&key, slot));
             }
             store.write(snapshot.write(&key, 0));
+            if had_checkpoint {
+                store.write(Image::removal(&key));
+            }
         }
     }
 

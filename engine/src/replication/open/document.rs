@@ -17,6 +17,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::pages::Paging;
 use super::prepare::{Preparation, Prepared};
 use super::queue::{Incoming, Task, Waiter};
 use super::replays::Replays;
@@ -40,6 +41,8 @@ pub(super) enum ContentState<D> {
     /// Storage is reading the rows, or a job is decoding them. Answers to any other load are stale.
     Loading(LoadId),
     Ready(D),
+    /// Behind its log, while storage reads the next [page](super::pages).
+    AwaitsPage(D, LoadId),
     /// Lent to the job of this number. The verdict of any other job is stale.
     InJob(u64),
     /// A rebuild of the log is replacing the stored rows, from `begin_rewrite` until `end_load`.
@@ -66,6 +69,8 @@ pub(crate) struct OpenDocument<D> {
     pub(super) record: Option<DocumentRecord>,
     /// Changes not yet in the content, with their log indexes.
     pub(super) unapplied: Vec<(usize, Bytes)>,
+    /// Which changes the content lacks besides, if the log is long.
+    pub(super) paging: Paging,
 
     /// Clients' requests. They normally run after the next two queues.
     pub(super) waiters: VecDeque<Waiter>,
@@ -121,6 +126,7 @@ impl<D: Document> OpenDocument<D> {
             base: None,
             record: None,
             unapplied: Vec::new(),
+            paging: Paging::default(),
             waiters: VecDeque::new(),
             incoming: VecDeque::new(),
             tasks: VecDeque::new(),
@@ -184,17 +190,18 @@ impl<D: Document> OpenDocument<D> {
         matches!(self.state, ContentState::Loading(_) | ContentState::Rewriting)
     }
 
+    /// Whether a job has the content, or is about to get it with a page.
     pub(super) const fn is_in_job(&self) -> bool {
-        matches!(self.state, ContentState::InJob(_))
+        matches!(self.state, ContentState::InJob(_) | ContentState::AwaitsPage(..))
     }
 
-    /// Whether the changes that the content lacks are so large that further ones should wait.
-    pub(super) fn has_large_backlog(&self) -> bool {
-        /// Only these latest changes are counted, so that many small ones cost no search.
-        const COUNTED_CHANGES: usize = 64;
-        const BYTES_MAX: usize = 1 << 20;
+    /// Whether the content, if there is one, has all changes of the log.
+    pub(super) fn is_current(&self) -> bool {
+        self.unapplied.is_empty() && !self.paging.is_behind()
+    }
 
-        self.unapplied.iter().rev().take(COUNTED_CHANGES).map(|(_, chunk)| chunk.len()).sum::<usize>() > BYTES_MAX
+    pub(super) fn unapplied_bytes(&self) -> usize {
+        self.unapplied.iter().map(|(_, chunk)| chunk.len()).sum()
     }
 
     pub(super) const fn is_ready(&self) -> bool {
@@ -226,6 +233,11 @@ impl<D: Document> OpenDocument<D> {
         !self.awaits_rows() && !self.is_awaited() && !self.is_in_job()
     }
 
+    /// Whether the next load reads all rows at once, however many they are. A review judges them together.
+    pub(super) fn needs_all_rows(&self) -> bool {
+        self.paging.needs_all_rows() || matches!(self.waiters.front(), Some(Waiter::Review { .. }))
+    }
+
     /// A load can be followed by another one: first the snapshot, then the changes after it.
     pub(super) fn begin_load(&mut self, load: LoadId) {
         assert!(
@@ -233,6 +245,13 @@ impl<D: Document> OpenDocument<D> {
             "a load would replace content or a rebuild"
         );
         self.state = ContentState::Loading(load);
+    }
+
+    pub(super) fn await_page(&mut self, load: LoadId) {
+        let ContentState::Ready(document) = std::mem::replace(&mut self.state, ContentState::Absent) else {
+            unreachable!("a page is loaded for content that is ready")
+        };
+        self.state = ContentState::AwaitsPage(document, load);
     }
 
     pub(super) fn begin_rewrite(&mut self) {
@@ -251,7 +270,7 @@ impl<D: Document> OpenDocument<D> {
     pub(super) fn begin_job(&mut self, number: u64) -> Option<D> {
         assert!(self.log.is_some(), "a job brings the content up to a log");
         match std::mem::replace(&mut self.state, ContentState::InJob(number)) {
-            ContentState::Ready(document) => Some(document),
+            ContentState::Ready(document) | ContentState::AwaitsPage(document, _) => Some(document),
             ContentState::Absent => None,
             ContentState::Loading(_) | ContentState::InJob(_) | ContentState::Rewriting => {
                 unreachable!("the document is busy")
@@ -267,6 +286,7 @@ impl<D: Document> OpenDocument<D> {
     /// Forgets the content. A running job's verdict becomes stale, but a load goes on.
     pub(super) fn drop_content(&mut self) {
         self.drop_prepared();
+        self.paging.on_content_dropped();
         if !self.awaits_rows() {
             self.state = ContentState::Absent;
         }
@@ -311,7 +331,7 @@ impl<D: Document> OpenDocument<D> {
     }
 
     pub(super) fn weigh(&self) -> Weight {
-        let unapplied: usize = self.unapplied.iter().map(|(_, chunk)| chunk.len()).sum();
+        let unapplied = self.unapplied_bytes();
         let rendered = self.rendered.as_ref().map_or(0, |rendered| rendered.json.len());
         let content = if let ContentState::Ready(document) = &self.state { document.weight() } else { 0 };
         Weight {

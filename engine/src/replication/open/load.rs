@@ -7,6 +7,9 @@
 //! | decode them into a log | a job | [`Documents::on_log_decoded`] |
 //! | apply them, and verify the new ones | a job | [`Documents::on_content_built`] |
 //!
+//! If the changes exceed one page, the second and third step repeat, and keep only the log. The last step then builds
+//! the content at the snapshot, and its [pages](super::pages) follow.
+//!
 //! A snapshot is only a cache. If it does not suffice for a step, the load starts again with the whole log.
 //!
 //! Two fields say how the next load begins:
@@ -19,22 +22,27 @@
 use bytes::Bytes;
 
 use super::document::{ContentState, OpenDocument};
+use super::pages::page_bytes;
 use super::prepare::Preparation;
-use super::update::{ContentUpdate, DecodeLog, DecodedLog, NotBuilt, RefusedChange, Start, Updated};
+use super::update::{
+    ContentUpdate, DecodeLog, DecodedLog, Extent, LoadedPage, NotBuilt, RefusedChange, Start, Updated,
+};
 use super::value::ValueRow;
 use super::{Compaction, Documents};
 use crate::api::{Event, LoadId};
 use crate::documents::{ChangeHeader, Cut, Document, Log};
 use crate::faults::planted;
+use crate::marks::upkeep;
 use crate::replication::store::Store;
 use crate::replication::store::decode::{Chunks, StoredLog};
 use crate::replication::store::meta::meta_removal;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{
-    DocKey, Image, Snapshot, StoredChange, change_write, changes_from, changes_of,
+    Checkpoint, DocKey, Image, Snapshot, StoredChange, change_write, changes_from,
 };
 use crate::sometimes;
 use crate::stats::Stats;
+use crate::storage::Query;
 
 /// A document's snapshots are stored in numbered slots, and this one holds the latest.
 const LATEST_SLOT: u8 = 0;
@@ -46,6 +54,22 @@ pub(crate) struct CorruptLog;
 /// The content cannot be built even from the full log.
 #[derive(Debug)]
 pub(crate) struct Unreadable;
+
+/// All changes after the start of a load, and the log index at which they end.
+#[derive(Clone, Copy)]
+struct DecodedRows<'a> {
+    changes: &'a [StoredChange],
+    headers: &'a [ChangeHeader],
+    end: usize,
+}
+
+/// What a job does with the content once it has applied the rest of the log.
+pub(super) enum Upkeep {
+    None,
+    Compact(Cut),
+    /// It makes a checkpoint, if the content holds enough changes.
+    Checkpoint,
+}
 
 impl<D: Document> Documents<D> {
     /// Starts to load the log. Returns true if it is there at once, because the document is new.
@@ -92,7 +116,7 @@ impl<D: Document> Documents<D> {
         let looks_up_image = (may_have_snapshot || has_base) && open.looks_up_image();
         let looks_up_snapshot = may_have_snapshot && !open.needs_whole_log;
         let load = if !looks_up_snapshot && !looks_up_image {
-            store.outbox.load(changes_of(&key), LoadPurpose::Open(key, None))
+            store.outbox.load(first_rows(store, &key, open, None), LoadPurpose::Open(key, None, None))
         } else if open.start_before.is_some() {
             store.outbox.load(Snapshot::query_all(&key), LoadPurpose::Snapshot(key))
         } else if looks_up_image {
@@ -145,8 +169,8 @@ impl<D: Document> Documents<D> {
             open.outdated_snapshots.push(snapshot.write(&key, LATEST_SLOT));
         }
 
-        let from = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
-        open.begin_load(store.outbox.load(changes_from(&key, from), LoadPurpose::Open(key, snapshot)));
+        let query = first_rows(store, &key, open, snapshot.as_deref());
+        open.begin_load(store.outbox.load(query, LoadPurpose::Open(key, snapshot, None)));
     }
 
     /// Returns the job that decodes the rows.
@@ -155,11 +179,10 @@ impl<D: Document> Documents<D> {
         store: &Store,
         key: DocKey,
         load: LoadId,
-        snapshot: Option<Box<Snapshot>>,
-        entries: Vec<(Bytes, Bytes)>,
+        rows: LoadedPage,
     ) -> Option<DecodeLog> {
         let genesis = D::genesis_hash(&store.genesis(&self.cache.get(&key)?.id));
-        Some(DecodeLog { load, entries, snapshot, genesis, faults: store.faults() })
+        Some(DecodeLog { load, rows, genesis, faults: store.faults() })
     }
 
     /// Installs a decoded log. Returns the job that builds the content, if anything waits for that.
@@ -167,14 +190,23 @@ impl<D: Document> Documents<D> {
         &mut self,
         store: &mut Store,
         key: DocKey,
-        DecodedLog { load, snapshot, stored }: DecodedLog,
+        DecodedLog { load, snapshot, stored, extent }: DecodedLog,
     ) -> Result<Option<Box<ContentUpdate<D>>>, CorruptLog> {
         let Some(open) = self.cache.get_mut(&key) else { return Ok(None) };
         // Another load may have begun since.
         if !matches!(open.state(), ContentState::Loading(current) if *current == load) {
             return Ok(None);
         }
-        let StoredLog { base, mut changes, headers, log } = *stored.ok_or(CorruptLog)?;
+        let stored = stored.ok_or(CorruptLog)?;
+        if extent == Extent::Beginning
+            && open.log.is_none()
+            && let Some(next) = stored.log.as_ref().and_then(|log| u32::try_from(log.len()).ok())
+        {
+            let query = Query { bytes_max: page_bytes(), ..changes_from(&key, next) };
+            open.begin_load(store.outbox.load(query, LoadPurpose::Open(key, snapshot, Some(stored))));
+            return Ok(None);
+        }
+        let StoredLog { base, mut changes, headers, log } = *stored;
         open.end_load();
 
         let start = match snapshot {
@@ -192,13 +224,18 @@ impl<D: Document> Documents<D> {
 
         // If the log is in memory already, the rows were loaded only for the content.
         if let Some(log) = &open.log {
+            if extent != Extent::Changes {
+                return Ok(self.begin_build(store, &key, start, None));
+            }
             check_no_rows_missing(log, &open.unapplied, rows_end)?;
-            return Ok(self.begin_build(store, &key, start, &changes, &headers, rows_end));
+            let rows = DecodedRows { changes: &changes, headers: &headers, end: rows_end };
+            return Ok(self.begin_build(store, &key, start, Some(rows)));
         }
 
         // An unloaded log cannot grow, so the count must match the record.
         let record = store.index().record(&key);
-        let has_all_rows = record.as_ref().is_none_or(|record| record.changes as usize == rows_end);
+        let has_all_rows =
+            record.as_ref().is_none_or(|record| log.as_ref().map(Log::len) == Some(record.changes as usize));
 
         // An earlier release does not remove the snapshot of a short log, so after a rollback it can be another's.
         let has_other_heads =
@@ -217,21 +254,23 @@ impl<D: Document> Documents<D> {
         open.log = log;
         open.base = base.map(Box::new);
         open.record = record;
+        if extent != Extent::Changes {
+            return Ok(self.begin_build(store, &key, start, None));
+        }
+
         // An operator may be waiting to release or drop quarantined changes.
         self.apply_review(store, key, &mut changes, &headers);
-        Ok(self.begin_build(store, &key, start, &changes, &headers, rows_end))
+        let rows = DecodedRows { changes: &changes, headers: &headers, end: rows_end };
+        Ok(self.begin_build(store, &key, start, Some(rows)))
     }
 
-    /// Returns the job that builds the content, if it is wanted. `changes` follow `start`, and end at the log index
-    /// `rows_end`.
+    /// Returns the job that builds the content, if it is wanted. Without `rows`, the changes stay on disk for now.
     fn begin_build(
         &mut self,
         store: &mut Store,
         key: &DocKey,
         start: Start<D>,
-        changes: &[StoredChange],
-        headers: &[ChangeHeader],
-        rows_end: usize,
+        rows: Option<DecodedRows<'_>>,
     ) -> Option<Box<ContentUpdate<D>>> {
         let open = self.cache.get_mut(key)?;
         let image = std::mem::take(&mut open.image);
@@ -240,23 +279,16 @@ impl<D: Document> Documents<D> {
             return None;
         }
 
+        let Some(rows) = rows else { return self.begin_paged_build(store, key, start, image) };
+
         let log_len = open.log.as_ref()?.len();
-        let chunks = Self::take_chunks(store, open, changes, headers, rows_end)?;
+        let chunks = Self::take_chunks(store, open, rows)?;
+        let loaded_ops = rows.headers.iter().map(|header| header.ops).sum();
 
         let job_number = store.outbox.next_number();
         open.begin_job(job_number);
-        let mut update = ContentUpdate {
-            number: job_number,
-            genesis: store.genesis(&open.id),
-            start,
-            image,
-            chunks,
-            log_len,
-            loaded_ops: headers.iter().map(|header| header.ops).sum(),
-            cut: None,
-            preparation: None,
-            faults: store.faults(),
-        };
+        let update = ContentUpdate::new(store, &open.id, job_number, start, log_len);
+        let mut update = ContentUpdate { image, chunks, loaded_ops, ..update };
 
         // A job on another thread also prepares the first waiter. A small one runs on the engine's task, which that
         // preparation would block.
@@ -268,13 +300,8 @@ impl<D: Document> Documents<D> {
     }
 
     /// The changes that a build applies: the loaded ones outside quarantine, then those that arrived during the load.
-    fn take_chunks(
-        store: &Store,
-        open: &mut OpenDocument<D>,
-        changes: &[StoredChange],
-        headers: &[ChangeHeader],
-        rows_end: usize,
-    ) -> Option<Chunks> {
+    fn take_chunks(store: &Store, open: &mut OpenDocument<D>, rows: DecodedRows<'_>) -> Option<Chunks> {
+        let DecodedRows { changes, headers, end: rows_end } = rows;
         let log = open.log.as_ref()?;
         let applied =
             changes.iter().zip(headers).filter(|(change, _)| log.quarantined(change.order as usize).is_none());
@@ -289,33 +316,28 @@ impl<D: Document> Documents<D> {
         Some(chunks)
     }
 
-    /// Lends the content, which must be ready, to a job that applies the rest of the log, and compacts at `cut`.
+    /// Lends the content to a job that applies the rest of the log. It must be ready, and lack only unapplied changes.
     pub(super) fn begin_update(
         &mut self,
         store: &mut Store,
         key: &DocKey,
-        cut: Option<Cut>,
+        upkeep: Upkeep,
     ) -> Option<Box<ContentUpdate<D>>> {
         let open = self.cache.get_mut(key)?;
+        let log = open.log.as_ref()?;
+        let log_len = log.len();
+        let method = open.paging.method(log, log_len, matches!(upkeep, Upkeep::Checkpoint));
+
         let job_number = store.outbox.next_number();
         let start = Start::Content(open.begin_job(job_number).expect("the content is ready"));
-        let candidates = open.unapplied.drain(..).map(|(_, chunk)| chunk).collect();
-        let genesis = store.genesis(&open.id);
-        let log_len = open.log.as_ref().map_or(0, Log::len);
-        let preparation = if cut.is_none() { Preparation::for_first_waiter(store, open).map(Box::new) } else { None };
-
-        Some(Box::new(ContentUpdate {
-            number: job_number,
-            genesis,
-            start,
-            image: Image::default(),
-            chunks: Chunks { candidates, avoids_shortcuts: store.avoids_shortcuts(), ..Chunks::default() },
-            log_len,
-            loaded_ops: 0,
-            cut,
-            preparation,
-            faults: store.faults(),
-        }))
+        let mut update = ContentUpdate { method, ..ContentUpdate::new(store, &open.id, job_number, start, log_len) };
+        update.chunks.candidates = open.unapplied.drain(..).map(|(_, chunk)| chunk).collect();
+        match upkeep {
+            Upkeep::None => update.preparation = Preparation::for_first_waiter(store, open).map(Box::new),
+            Upkeep::Compact(cut) => update.cut = Some(cut),
+            Upkeep::Checkpoint => {}
+        }
+        Some(Box::new(update))
     }
 
     /// Takes the content back from a job, and records what the job has verified, refused and compacted.
@@ -326,7 +348,8 @@ impl<D: Document> Documents<D> {
         updated: Updated<D>,
         stats: &mut Stats,
     ) -> Result<(), Unreadable> {
-        let Updated { number: job_number, log_len, outcome, refused, snapshot, image, compacts, prepared } = updated;
+        let Updated { number: job_number, log_len, outcome, refused, snapshot, image, compacts, prepared, .. } =
+            updated;
         let Some(open) = self.cache.get_mut(&key) else { return Ok(()) };
 
         // Ignore the result unless the document still waits for this very job.
@@ -340,8 +363,9 @@ impl<D: Document> Documents<D> {
 
         match outcome {
             Ok(trial) => open.set_content(trial.document),
-            Err(why) => return Self::on_not_built(open, why),
+            Err(why) => return Self::on_not_built(open, &why),
         }
+        open.paging.on_applied(log_len, updated.is_at_checkpoint);
 
         // A change that was appended during the job outdates what the job has prepared.
         let is_log_unchanged = open.log.as_ref().is_some_and(|log| log.len() == log_len);
@@ -350,9 +374,19 @@ impl<D: Document> Documents<D> {
         let may_await_quarantine = !may_have_image && open.pending_batch(store).is_some();
 
         // `verified` counts the leading changes that have had their trial, so that later loads can trust them.
-        let verified = u32::try_from(log_len).unwrap_or(u32::MAX);
+        let mut verified = u32::try_from(log_len).unwrap_or(u32::MAX);
         if let Some(record) = &mut open.record {
+            verified = verified.max(record.verified);
             record.verified = verified;
+        }
+
+        if let Some(state) = updated.checkpoint
+            && let Some(heads) = open.log.as_ref().and_then(|log| log.heads_before(log_len))
+            && may_have_image
+            && store.has_room_for_caches()
+        {
+            upkeep!("checkpoint stored");
+            store.write(Checkpoint { changes: log_len, heads, state }.write(&key));
         }
 
         if compacts {
@@ -377,13 +411,16 @@ impl<D: Document> Documents<D> {
     }
 
     /// Notes what the next load must read in addition, unless no load can succeed.
-    fn on_not_built(open: &mut OpenDocument<D>, why: NotBuilt) -> Result<(), Unreadable> {
+    fn on_not_built(open: &mut OpenDocument<D>, why: &NotBuilt) -> Result<(), Unreadable> {
+        upkeep!("version was dropped", matches!(why, NotBuilt::Pruned(_)));
         open.drop_content();
-        if open.log.as_ref().is_some_and(Log::is_cut) {
+        open.paging.on_not_built(why);
+
+        let was_judged = matches!(why, NotBuilt::NeedsWholeLog | NotBuilt::Unreadable);
+        if was_judged && open.log.as_ref().is_some_and(Log::is_cut) {
             open.needs_whole_log = true;
         }
-
-        if why == NotBuilt::Unreadable { Err(Unreadable) } else { Ok(()) }
+        if *why == NotBuilt::Unreadable { Err(Unreadable) } else { Ok(()) }
     }
 
     /// Quarantines a change that has failed its trial. The change still counts in heads and roots. Only its own row is
@@ -411,6 +448,20 @@ impl<D: Document> Documents<D> {
         self.stage(store, key, record);
         store.outbox.event(Event::Quarantined { document, change: hash, why });
     }
+}
+
+/// Reads the first page of the rows after a snapshot, or of all rows. A base snapshot does not count against the page.
+fn first_rows<D: Document>(store: &Store, key: &DocKey, open: &OpenDocument<D>, snapshot: Option<&Snapshot>) -> Query {
+    let query = changes_from(key, snapshot.map_or(0, |snapshot| snapshot.cut.changes()));
+    if open.needs_all_rows() {
+        return query;
+    }
+
+    let base_bytes = match (snapshot, store.index().record(key)) {
+        (None, Some(record)) => record.base.row_bytes_max(),
+        (Some(_), _) | (None, None) => 0,
+    };
+    Query { bytes_max: base_bytes + page_bytes(), ..query }
 }
 
 /// Checks a log in memory against loaded rows that end at `rows_end`. Each later change outside quarantine must have

@@ -9,21 +9,27 @@
 //! 2. Decode the snapshot itself, and judge each change.
 //! 3. After [`NotBuilt::NeedsWholeLog`], the caller retries without the snapshot.
 //!
+//! A long log takes several updates, each with one of its [pages](super::pages).
+//!
 //! While it has the content, the job may also compact it into a new snapshot, take a new state image, and prepare the
 //! first waiting request.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
+use super::pages::checkpoint_bytes_min;
 use super::prepare::{Preparation, Prepared};
 use crate::api::LoadId;
-use crate::documents::{Cut, Document, DocumentId, Quarantine, Trial};
+use crate::documents::{Cut, Document, DocumentId, NotApplied, Page, Quarantine, Trial};
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
 use crate::knob;
+use crate::marks::upkeep;
+use crate::replication::store::Store;
 use crate::replication::store::decode::{Chunks, StoredLog, content_at};
-use crate::replication::store::records::{Image, Snapshot};
+use crate::replication::store::records::{Checkpoint, Image, Snapshot};
 
 /// Smaller jobs run inline, since a handoff would cost more.
 pub(crate) const INLINE_BYTES_MAX: usize = 32 << 10;
@@ -42,6 +48,7 @@ pub(crate) struct ContentUpdate<D> {
     pub(super) image: Image,
     /// The encoded changes to apply.
     pub(super) chunks: Chunks,
+    pub(super) method: Method,
     /// How many changes of the log the content reflects afterwards, counting the quarantined ones that it skips.
     pub(super) log_len: usize,
     /// The operations in the rows of a load. A few bytes can hold many.
@@ -62,14 +69,35 @@ pub(super) enum Start<D> {
     Log(Option<Snapshot>),
 }
 
+/// How a [`ContentUpdate`] applies its changes.
+#[derive(Debug)]
+pub(super) enum Method {
+    /// It has all changes since the snapshot, and judges each candidate.
+    Trial,
+    /// It has no changes. It begins at the checkpoint instead of its start, if that has the `needed` versions.
+    Resume { checkpoint: Option<Checkpoint>, needed: BTreeSet<ChangeHash> },
+    /// Its candidates are a [`Page`]. Afterwards it may make a checkpoint, if that replaces enough bytes.
+    Page { awaited: BTreeSet<ChangeHash>, is_last: bool, may_checkpoint: bool },
+}
+
 /// The job that decodes loaded rows into a log.
 #[derive(Debug)]
 pub(crate) struct DecodeLog {
     pub(super) load: LoadId,
-    pub(super) entries: Vec<(Bytes, Bytes)>,
-    pub(super) snapshot: Option<Box<Snapshot>>,
+    pub(super) rows: LoadedPage,
     pub(super) genesis: ChangeHash,
     pub(super) faults: Faults,
+}
+
+/// What storage has returned for the load of a document.
+#[derive(Debug)]
+pub(crate) struct LoadedPage {
+    pub(crate) snapshot: Option<Box<Snapshot>>,
+    /// The log of the earlier pages.
+    pub(crate) earlier: Option<Box<StoredLog>>,
+    pub(crate) entries: Vec<(Bytes, Bytes)>,
+    /// Whether the entries reach the end of the log.
+    pub(crate) is_last: bool,
 }
 
 /// The result of a [`ContentUpdate`].
@@ -81,6 +109,9 @@ pub(crate) struct Updated<D> {
     pub(super) refused: Vec<RefusedChange>,
     pub(super) snapshot: Option<Snapshot>,
     pub(super) image: Option<Image>,
+    /// Whether the content begins at a checkpoint after its last change, and that checkpoint if it is new.
+    pub(super) is_at_checkpoint: bool,
+    pub(super) checkpoint: Option<Bytes>,
     /// Whether compaction was attempted.
     pub(super) compacts: bool,
     pub(super) prepared: Option<Box<Prepared>>,
@@ -95,8 +126,12 @@ pub(super) struct RefusedChange {
 }
 
 /// Why a [`ContentUpdate`] has no content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NotBuilt {
+    /// A page needs these versions, which the content has dropped.
+    Pruned(BTreeSet<ChangeHash>),
+    /// A page may have an invalid change.
+    NeedsAllRows,
     /// The changes do not apply to the snapshot, or to the content in memory.
     NeedsWholeLog,
     /// Even the whole log does not apply, so a retry cannot help.
@@ -110,17 +145,46 @@ pub(crate) struct DecodedLog {
     pub(super) snapshot: Option<Box<Snapshot>>,
     /// `None` if a row is corrupt or missing.
     pub(super) stored: Option<Box<StoredLog>>,
+    pub(super) extent: Extent,
+}
+
+/// How much of a document's rows a [`DecodedLog`] stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Extent {
+    /// All, and it has their changes.
+    Changes,
+    /// All, but they took several pages, so it has only their log.
+    Log,
+    /// The first pages.
+    Beginning,
+}
+
+impl From<NotApplied> for NotBuilt {
+    fn from(why: NotApplied) -> Self {
+        match why {
+            NotApplied::Pruned(versions) => Self::Pruned(versions),
+            NotApplied::Invalid => Self::NeedsAllRows,
+        }
+    }
 }
 
 impl DecodeLog {
     pub(crate) fn run<D: Document>(self) -> DecodedLog {
-        let Self { load, entries, snapshot, genesis, faults } = self;
-        let stored = StoredLog::read::<D>(&entries, snapshot.as_deref(), &genesis, faults).map(Box::new);
-        DecodedLog { load, snapshot, stored }
+        let Self { load, rows: LoadedPage { snapshot, earlier, entries, is_last }, genesis, faults } = self;
+        let extent = match (is_last, &earlier) {
+            (true, None) => Extent::Changes,
+            (true, Some(_)) => Extent::Log,
+            (false, _) => Extent::Beginning,
+        };
+        let stored = match earlier {
+            Some(earlier) => earlier.with_page::<D>(&entries, faults),
+            None => StoredLog::read::<D>(&entries, snapshot.as_deref(), &genesis, faults),
+        };
+        DecodedLog { load, snapshot, stored: stored.map(Box::new), extent }
     }
 
     pub(crate) fn is_small(&self) -> bool {
-        self.entries.iter().map(|(_, value)| value.len()).sum::<usize>() <= DECODE_INLINE_BYTES_MAX
+        self.rows.entries.iter().map(|(_, value)| value.len()).sum::<usize>() <= DECODE_INLINE_BYTES_MAX
     }
 }
 
@@ -139,7 +203,15 @@ impl<D: Document> Start<D> {
     }
 
     /// Applies the changes. A panic counts as a failure.
-    fn apply(self, genesis: &DocumentId, chunks: &Chunks) -> Result<Trial<D>, NotBuilt> {
+    fn apply(self, genesis: &DocumentId, chunks: &Chunks, method: &Method) -> Result<Trial<D>, NotBuilt> {
+        if let Method::Page { awaited, is_last, .. } = method
+            && let Self::Content(document) = self
+        {
+            let page = Page { changes: &chunks.candidates, awaited, is_last: *is_last };
+            let applied = catch_unwind(AssertUnwindSafe(|| document.apply_page(page)));
+            return Ok(Trial { document: applied.unwrap_or(Err(NotApplied::Invalid))?, refused: Vec::new() });
+        }
+
         let failure = if matches!(self, Self::Log(_)) { NotBuilt::Unreadable } else { NotBuilt::NeedsWholeLog };
         let work = || match self {
             Self::Content(document) => chunks.apply_to(document),
@@ -159,6 +231,8 @@ impl<D> Updated<D> {
             refused: Vec::new(),
             snapshot: None,
             image: None,
+            is_at_checkpoint: false,
+            checkpoint: None,
             compacts: false,
             prepared: None,
         }
@@ -166,10 +240,31 @@ impl<D> Updated<D> {
 }
 
 impl<D: Document> ContentUpdate<D> {
+    /// An update without changes, which leaves the content at the log index `log_len`.
+    pub(super) fn new(store: &Store, id: &DocumentId, number: u64, start: Start<D>, log_len: usize) -> Self {
+        Self {
+            number,
+            genesis: store.genesis(id),
+            start,
+            image: Image::default(),
+            chunks: Chunks { avoids_shortcuts: store.avoids_shortcuts(), ..Chunks::default() },
+            method: Method::Trial,
+            log_len,
+            loaded_ops: 0,
+            cut: None,
+            preparation: None,
+            faults: store.faults(),
+        }
+    }
+
     pub(crate) fn run(self) -> Updated<D> {
+        if let Some(resumed) = self.resume_checkpoint() {
+            return resumed;
+        }
+
         let loaded = self.load_quickly();
-        let Self { number, genesis, start, chunks, log_len, cut, preparation, faults, .. } = self;
-        let outcome = loaded.map_or_else(|| start.apply(&genesis, &chunks), Ok);
+        let Self { number, genesis, start, chunks, method, log_len, cut, preparation, faults, .. } = self;
+        let outcome = loaded.map_or_else(|| start.apply(&genesis, &chunks, &method), Ok);
 
         // The remaining steps are only for content that has accepted every change.
         let mut updated = Updated::new(number, log_len, outcome);
@@ -187,17 +282,38 @@ impl<D: Document> ContentUpdate<D> {
             updated.compacts = true;
             updated.snapshot = document.compact(&cut).map(|kept| Snapshot { cut, kept });
         }
+        if let Method::Page { awaited, may_checkpoint: true, .. } = &method {
+            match document.checkpoint(awaited, checkpoint_bytes_min()) {
+                Ok(checkpoint) => updated.checkpoint = checkpoint,
+                Err(why) => return Updated::new(number, log_len, Err(why.into())),
+            }
+            updated.is_at_checkpoint = updated.checkpoint.is_some();
+        }
         updated.image = Image::from_document(document, faults);
-        document.prepare_corrections();
-        if let Some(preparation) = preparation {
-            updated.prepared = preparation.run(document).map(Box::new);
+
+        if let Method::Trial | Method::Page { is_last: true, .. } = method {
+            document.prepare_corrections();
+            updated.prepared = preparation.and_then(|preparation| preparation.run(document)).map(Box::new);
         }
         updated
+    }
+
+    fn resume_checkpoint(&self) -> Option<Updated<D>> {
+        let Method::Resume { checkpoint: Some(checkpoint), needed } = &self.method else { return None };
+        let snapshot = self.start.snapshot().map(|snapshot| (&snapshot.cut, &snapshot.kept));
+        let document = D::resume_checkpoint(&self.genesis, snapshot, &checkpoint.state, needed)?;
+
+        upkeep!("checkpoint resumed");
+        let resumed = Updated::new(self.number, checkpoint.changes, Ok(Trial { document, refused: Vec::new() }));
+        Some(Updated { is_at_checkpoint: true, ..resumed })
     }
 
     /// Applies the changes if that is quick enough for the engine's task, even with candidates. It neither compacts nor
     /// prepares. `None` leaves the work to [`Self::run`].
     pub(crate) fn run_if_quick(&mut self) -> Option<Updated<D>> {
+        if !matches!(self.method, Method::Trial) {
+            return None;
+        }
         if !self.start.is_load() {
             return Some(Updated::new(self.number, self.log_len, self.trial_quickly()?));
         }
@@ -238,7 +354,7 @@ impl<D: Document> ContentUpdate<D> {
 
     /// Whether [`Self::run`] is quick enough for the engine's task.
     pub(crate) fn is_small(&self) -> bool {
-        if !self.chunks.candidates.is_empty() || self.preparation.is_some() {
+        if !self.chunks.candidates.is_empty() || self.preparation.is_some() || !matches!(self.method, Method::Trial) {
             return false;
         }
 

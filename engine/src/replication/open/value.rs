@@ -120,7 +120,7 @@ impl<D: Document> Documents<D> {
         stats: &mut Stats,
     ) -> Option<usize> {
         let open = self.cache.get_mut(&key)?;
-        if open.value_row == ValueRow::Current || !open.unapplied.is_empty() || open.is_awaited() {
+        if open.value_row == ValueRow::Current || !open.is_current() || open.is_awaited() {
             return None;
         }
 

@@ -18,6 +18,7 @@ use crate::faults::planted;
 use crate::membership::Departures;
 use crate::replication::open::load::{CorruptLog, Unreadable};
 use crate::replication::open::queue::{Cause, Task, Waiter};
+use crate::replication::open::update::LoadedPage;
 use crate::replication::readers::serve::LoadedRows;
 use crate::replication::recovery::rebuild::{NotRebuilt, Rebuilt};
 use crate::replication::store::batch::{Completion, Flush, RecordRemoval};
@@ -320,12 +321,17 @@ impl<D: Document> Replica<D> {
         let Some(purpose) = self.store.outbox.end_load(load) else { return };
         match purpose {
             LoadPurpose::Snapshot(key) => self.open.on_snapshot_loaded(&mut self.store, key, rows),
-            LoadPurpose::Open(key, snapshot) => {
-                if let Some(decode) = self.open.on_rows_loaded(&self.store, key, load, snapshot, rows) {
+            LoadPurpose::Open(key, snapshot, earlier) => {
+                let page = LoadedPage { snapshot, earlier, entries: rows, is_last: complete };
+                if let Some(decode) = self.open.on_rows_loaded(&self.store, key, load, page) {
                     self.run_job(key, Work::DecodeLog(decode), stats);
                 }
                 self.advance(key, now, stats);
             }
+            LoadPurpose::Page(key) => match self.open.on_page_loaded(&mut self.store, key, load, &rows) {
+                Some(update) => self.hand_off(key, Work::Update(update)),
+                None => self.advance(key, now, stats),
+            },
 
             // The readers.
             LoadPurpose::History => {
@@ -375,7 +381,12 @@ impl<D: Document> Replica<D> {
     pub(crate) fn handle_load_failed(&mut self, load: LoadId, now: Instant, stats: &mut Stats) {
         let Some(purpose) = self.store.outbox.end_load(load) else { return };
         match purpose {
-            LoadPurpose::Open(key, _) | LoadPurpose::Snapshot(key) | LoadPurpose::Salvage(key) => {
+            LoadPurpose::Page(key) => {
+                if self.open.on_page_failed(&key, load) {
+                    self.on_unreadable(key, stats);
+                }
+            }
+            LoadPurpose::Open(key, ..) | LoadPurpose::Snapshot(key) | LoadPurpose::Salvage(key) => {
                 self.on_unreadable(key, stats);
             }
             LoadPurpose::History => self.readers.histories.on_load_failed(&mut self.store, load),

@@ -15,6 +15,10 @@
 //! Such a change can make a trim fruitless. The document's entry in `lengths` counts these trims, so that the sweep
 //! waits longer after each.
 //!
+//! Long concurrent branches allow no base snapshot before their end. The first pass therefore also notes which earlier
+//! changes each page depends on, so that the second can drop all other versions, and replace the applied changes with a
+//! checkpoint in memory. If a page needs more after all, the trim starts again.
+//!
 //! One trim runs at a time. After `start_trim`, each page takes these steps:
 //!
 //! 1. `load_next_page` asks storage for its rows.
@@ -25,23 +29,24 @@
 //! allows. The status then names the document and the reason. Changes that stay because a retained change is concurrent
 //! with them are no failure: they go when that change does.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
 use super::Retained;
-use crate::documents::{ChangeHeader, Cut, Document, DocumentId, Log, Trial};
+use crate::documents::{ChangeHeader, Cut, Document, DocumentId, Log, NotApplied, Page, Trial};
 use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
 use crate::marks::upkeep;
 use crate::replication::open::Documents;
+use crate::replication::open::pages::checkpoint_bytes_min;
 use crate::replication::open::queue::Task;
 use crate::replication::store::Store;
 use crate::replication::store::base::{Base, Rank};
-use crate::replication::store::decode::{Chunks, content_at, extend_log, log_at, read_from};
+use crate::replication::store::decode::{Chunks, content_at, extend_log, log_at, outside_deps, read_from};
 use crate::replication::store::outbox::LoadPurpose;
-use crate::replication::store::records::{DocKey, Image, Snapshot, StoredChange, changes_between};
+use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, StoredChange, changes_between};
 use crate::retention::TrimFailure;
 use crate::stats::Stats;
 
@@ -84,12 +89,27 @@ pub(crate) struct Trimmer<D> {
     pages: VecDeque<SurveyedPage>,
     /// The log and the content after the pages that the second pass has applied.
     applied: Option<(Log, D)>,
+    /// The log index of that content's checkpoint, or zero.
+    checkpoint_at: u32,
+    needs: Needs,
+    /// Whether a page has added to `needs`, so that the trim must start again.
+    must_restart: bool,
     next_base: Option<NextBase>,
     /// Why the latest attempt to make a base snapshot has failed. The attempt after a later page may still succeed.
     failure: Option<TrimFailure>,
     /// How many more pages are applied without making a base snapshot.
     pages_to_skip: usize,
     faults: Faults,
+}
+
+/// What the earlier attempts of a trim have lacked.
+#[derive(Debug, Default)]
+struct Needs {
+    /// The versions to keep, although no later page depends on them directly.
+    versions: BTreeSet<ChangeHash>,
+    /// Whether the content must hold all changes since its base snapshot. Release 0.1.0 accepted some invalid
+    /// operations, and only such content does too.
+    all_changes: bool,
 }
 
 /// What the first pass has learned about a page.
@@ -99,6 +119,8 @@ struct SurveyedPage {
     end: u32,
     /// The lowest counter that its changes build on.
     lowest_op: u64,
+    /// The changes of earlier pages that they depend on.
+    deps: Vec<ChangeHash>,
 }
 
 /// A base snapshot that a job has made, and that waits to be stored.
@@ -112,6 +134,27 @@ struct NextBase {
 }
 
 impl<D: Document> Trimmer<D> {
+    fn new(store: &Store, record: &DocumentRecord, target: u32, needs: Needs) -> Box<Self> {
+        Box::new(Self {
+            genesis: store.genesis(&record.id),
+            old_base: record.base,
+            target,
+            pinned: record.countdowns.iter().flat_map(|countdowns| countdowns.changes()).collect(),
+            changes: record.changes,
+            verified: record.verified,
+            surveyed: record.base.changes,
+            pages: VecDeque::new(),
+            applied: None,
+            checkpoint_at: 0,
+            needs,
+            must_restart: false,
+            next_base: None,
+            failure: None,
+            pages_to_skip: 0,
+            faults: store.faults(),
+        })
+    }
+
     /// Processes the next page. Returns `None` if the page cannot be read or applied.
     pub(crate) fn read(mut self: Box<Self>, rows: &[(Bytes, Bytes)]) -> Option<Box<Self>> {
         let work = || if self.surveyed < self.changes { self.survey(rows) } else { self.apply(rows) };
@@ -135,7 +178,7 @@ impl<D: Document> Trimmer<D> {
 
         self.surveyed = changes.last()?.order + 1;
         let lowest_op = headers.iter().map(|header| header.start_op.saturating_sub(1)).min()?;
-        self.pages.push_back(SurveyedPage { end: self.surveyed, lowest_op });
+        self.pages.push_back(SurveyedPage { end: self.surveyed, lowest_op, deps: outside_deps(&headers) });
         Some(())
     }
 
@@ -161,23 +204,67 @@ impl<D: Document> Trimmer<D> {
         let later_op = self.pages.iter().map(|page| page.lowest_op).min().unwrap_or(u64::MAX);
         let (replaceable_changes, last_replaced_op) = log.below_op(later_op, self.target as usize);
         let kept_changes = log.len() - replaceable_changes;
-        let cut = log.cut(kept_changes);
+        let cut = log.cut(kept_changes).filter(|cut| cut.changes() >= self.checkpoint_at);
         if replaceable_changes == self.target as usize {
             self.pages.clear();
         }
 
         planted!(self.faults, ListTombstoneDropped if self.pages.is_empty(), let changes = before(changes, &cut));
-        let Trial { mut document, refused } = Chunks::new(changes.iter(), self.verified).apply_to(document).ok()?;
-        if !refused.is_empty() {
-            return None;
-        }
+        let skips_base = self.pages_to_skip > 0 && !self.pages.is_empty();
+        let later_deps = self.pages.iter().flat_map(|page| &page.deps).filter(|dep| log.contains(dep));
+        let awaited = later_deps.chain(&self.needs.versions).copied().collect();
+        let mut document = match self.apply_changes(document, &changes, &awaited, cut.is_some() && !skips_base) {
+            Ok(document) => document,
+            Err(why) => return self.restart_for(why),
+        };
 
-        if self.pages_to_skip > 0 && !self.pages.is_empty() {
+        if skips_base {
             self.pages_to_skip -= 1;
-        } else if let Some(cut) = cut {
-            self.failure = self.make_base(&mut log, &mut document, cut, last_replaced_op).err();
+        }
+        match cut {
+            Some(_) if skips_base => {}
+            Some(cut) => self.failure = self.make_base(&mut log, &mut document, cut, last_replaced_op).err(),
+            None if self.needs.all_changes || self.pages.is_empty() => {}
+            None => {
+                if document.checkpoint(&awaited, checkpoint_bytes_min()).ok()?.is_some() {
+                    upkeep!("trim made a checkpoint");
+                    self.checkpoint_at = end;
+                }
+            }
         }
         self.applied = Some((log, document));
+        Some(())
+    }
+
+    /// `is_used` says that a base snapshot is made next.
+    fn apply_changes(
+        &self,
+        document: D,
+        changes: &[StoredChange],
+        awaited: &BTreeSet<ChangeHash>,
+        is_used: bool,
+    ) -> Result<D, NotApplied> {
+        if !self.needs.all_changes {
+            let changes: Vec<Bytes> = changes.iter().map(|change| change.chunk.clone()).collect();
+            return document.apply_page(Page { changes: &changes, awaited, is_last: is_used });
+        }
+
+        match Chunks::new(changes.iter(), self.verified).apply_to(document) {
+            Ok(Trial { document, refused }) if refused.is_empty() => Ok(document),
+            Ok(_) | Err(_) => Err(NotApplied::Invalid),
+        }
+    }
+
+    /// Prepares another attempt. Returns `None` if that would fail alike.
+    fn restart_for(&mut self, why: NotApplied) -> Option<()> {
+        match why {
+            _ if self.needs.all_changes => return None,
+            NotApplied::Pruned(versions) if !versions.is_subset(&self.needs.versions) => {
+                self.needs.versions.extend(versions);
+            }
+            NotApplied::Pruned(_) | NotApplied::Invalid => self.needs.all_changes = true,
+        }
+        self.must_restart = true;
         Some(())
     }
 
@@ -216,23 +303,9 @@ impl<D: Document> Retained<D> {
         lengths.attempts += 1;
         upkeep!("trim begun");
 
-        let trimmer = Trimmer {
-            genesis: store.genesis(&record.id),
-            old_base: record.base,
-            target,
-            pinned: record.countdowns.iter().flat_map(|countdowns| countdowns.changes()).collect(),
-            changes: record.changes,
-            verified: record.verified,
-            surveyed: record.base.changes,
-            pages: VecDeque::new(),
-            applied: None,
-            next_base: None,
-            failure: None,
-            pages_to_skip: 0,
-            faults: store.faults(),
-        };
+        let trimmer = Trimmer::new(store, &record, target, Needs::default());
         let number = store.outbox.next_number();
-        self.trim = Some(Trim { key, number, lowest_appended_op: u64::MAX, trimmer: Some(Box::new(trimmer)) });
+        self.trim = Some(Trim { key, number, lowest_appended_op: u64::MAX, trimmer: Some(trimmer) });
         self.load_next_page(store);
     }
 
@@ -292,11 +365,14 @@ impl<D: Document> Retained<D> {
         stats: &mut Stats,
     ) {
         let Some(trim) = self.trim.take_if(|trim| trim.number == number) else { return };
-        let (Some(trimmer), Some(id)) = (trimmer, store.index().id(&trim.key)) else {
+        let (Some(mut trimmer), Some(record)) = (trimmer, store.index().record(&trim.key)) else {
             stats.dropped("history not trimmed");
             self.failed_trims.insert(trim.key, TrimFailure::Internal);
             return;
         };
+        if trimmer.must_restart {
+            trimmer = Trimmer::new(store, &record, trimmer.target, trimmer.needs);
+        }
         if trimmer.failure.is_some() && trimmer.pages.is_empty() {
             stats.dropped("history not trimmed");
         }
@@ -305,7 +381,7 @@ impl<D: Document> Retained<D> {
         let has_base = trimmer.next_base.is_some();
         self.trim = Some(Trim { trimmer: Some(trimmer), ..trim });
         if has_base {
-            open.push_task(key, &id, Task::CommitTrim);
+            open.push_task(key, &record.id, Task::CommitTrim);
         } else {
             self.load_next_page(store);
         }

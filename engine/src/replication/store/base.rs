@@ -47,6 +47,12 @@ impl Rank {
         self.parts.into()
     }
 
+    /// No load of the parts' rows returns more bytes than this.
+    pub(crate) fn row_bytes_max(&self) -> usize {
+        const KEY_AND_HEADER_BYTES_MAX: usize = 128;
+        self.parts() * (PART_BYTES + KEY_AND_HEADER_BYTES_MAX)
+    }
+
     /// The log indexes at which the parts are stored.
     pub(crate) fn rows(&self) -> Range<u32> {
         self.changes.saturating_sub(self.parts.into())..self.changes

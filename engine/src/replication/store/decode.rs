@@ -3,6 +3,7 @@
 //! A [`StoredLog`] needs only the headers of the changes. [`Chunks`] applies the changes themselves, which gives the
 //! content.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
@@ -37,6 +38,14 @@ impl StoredLog {
         let (changes, headers) = read_from::<D>(rows, snapshot.map_or(0, |snapshot| snapshot.cut.changes()))?;
         let log = extend_log::<D>(log_at(genesis, snapshot), &changes, &headers, faults);
         Some(Self { base, changes, headers, log })
+    }
+
+    /// Adds the next rows to the log, and keeps none of the changes. Returns `None` if a row is corrupt or missing.
+    pub(crate) fn with_page<D: Document>(self, rows: &[(Bytes, Bytes)], faults: Faults) -> Option<Self> {
+        let log = self.log?;
+        let (changes, headers) = read_from::<D>(rows, u32::try_from(log.len()).ok()?)?;
+        let log = extend_log::<D>(log, &changes, &headers, faults);
+        Some(Self { base: self.base, changes: Vec::new(), headers: Vec::new(), log })
     }
 
     pub(crate) fn base_snapshot(&self) -> Option<&Snapshot> {
@@ -74,6 +83,16 @@ pub(crate) fn read_from<D: Document>(
         stored.push(change);
     }
     Some((stored, headers))
+}
+
+/// The dependencies that consecutive changes have outside themselves. Whatever applies the changes before them must
+/// [await](crate::documents::Page::awaited) those.
+pub(crate) fn outside_deps(headers: &[ChangeHeader]) -> Vec<ChangeHash> {
+    let mut deps: BTreeSet<&ChangeHash> = headers.iter().flat_map(|header| &header.deps).collect();
+    for header in headers {
+        deps.remove(&header.hash);
+    }
+    deps.into_iter().copied().collect()
 }
 
 /// The log at the snapshot's cut, or an empty one without a snapshot.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+use super::decode::StoredLog;
 use super::records::{DocKey, Snapshot};
 use crate::api::{EditId, Edited, Event, LoadId};
 use crate::documents::{DocumentId, Scope};
@@ -106,7 +107,11 @@ pub(crate) enum LoadPurpose {
     /// The snapshots and the state image of a document that is being opened.
     Snapshot(DocKey),
     /// The changes of such a document, after this snapshot if there is one.
-    Open(DocKey, Option<Box<Snapshot>>),
+    ///
+    /// If earlier pages were decoded already, their log comes last.
+    Open(DocKey, Option<Box<Snapshot>>, Option<Box<StoredLog>>),
+    /// The next changes that the content of an open document lacks.
+    Page(DocKey),
     /// A page of changes, for a history listing.
     History,
     /// The snapshot and the state image for a read of an earlier version.

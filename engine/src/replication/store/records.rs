@@ -417,10 +417,35 @@ impl Snapshot {
 /// A snapshot or base snapshot in a form that is quick to decode, from [`Document::take_image`]. It is empty if there
 /// is none.
 ///
-/// A document has at most one state image. Its checksum covers the snapshot or base snapshot that it was built on, so a
+/// A document has at most one state image, which can be a [`Checkpoint`]. Its checksum covers the snapshot or base snapshot that it was built on, so a
 /// load recognises an outdated state image and ignores it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image(pub(crate) Bytes);
+
+/// A state image of the snapshot and some changes after it, from [`Document::checkpoint`].
+#[derive(Debug)]
+pub(crate) struct Checkpoint {
+    /// The log index after those changes, and their heads.
+    pub(crate) changes: usize,
+    pub(crate) heads: Vec<ChangeHash>,
+    pub(crate) state: Bytes,
+}
+
+impl Checkpoint {
+    /// No other state image begins with this byte, so whatever expects one of those ignores the row.
+    const MARK: u8 = 0xc0;
+
+    pub(crate) fn from_image(Image(image): &Image) -> Option<Self> {
+        let ((changes, heads), state) = postcard::take_from_bytes(image.strip_prefix(&[Self::MARK])?).ok()?;
+        Some(Self { changes, heads, state: image.slice_ref(state) })
+    }
+
+    pub(crate) fn write(&self, key: &DocKey) -> Write {
+        let mut value = append_encoded(vec![FORMAT, Self::MARK], &(self.changes, &self.heads));
+        value.extend_from_slice(&self.state);
+        Write { value: Some(value.into()), ..Image::removal(key) }
+    }
+}
 
 impl Image {
     /// A smaller snapshot is so quick to decode that its state image is not worth a row.

@@ -4,8 +4,8 @@
 //! order of concurrent edits count once. A history is a pattern with one letter for each edit.
 //!
 //! For each history, the model judges what each author read and what a replica with all changes reads. That reading must
-//! be equal in the opposite order of arrival, and with a snapshot at any cut. Each edit is also made from a snapshot; if
-//! that gives another change, the search follows both.
+//! be equal in the opposite order of arrival, with a snapshot at any cut, and with a pruning before each change. Each
+//! edit is also made from a snapshot; if that gives another change, the search follows both.
 //!
 //! Snapshots take most of the time. Up to the fourth edit, the search takes each one at every time and in both orders,
 //! and edits from each. With the fifth edit, it takes only those at cuts that no earlier snapshot covers.
@@ -330,10 +330,15 @@ impl Search<'_> {
             }
         }
 
+        // Only concurrent changes make a pruning differ from a snapshot.
         let opposite = opposite_order(&writes);
         if opposite != changes {
             let mut other = LoggedDocument::new().load(&opposite)?;
             other.expect(&reading, "in the opposite order")?;
+            #[cfg(feature = "self-checks")]
+            for order in [&changes, &opposite] {
+                LoggedDocument::load_in_pages(order)?.expect(&reading, "in pages")?;
+            }
             for cut in if is_longest { Vec::new() } else { other.cuts() } {
                 self.check_snapshot(&other, &opposite, &cut, &reading)?;
             }

@@ -42,6 +42,19 @@ impl LoggedDocument {
         Ok(self)
     }
 
+    /// Loads changes as if each were a page of a long log. The document drops all that it may before each, and resumes
+    /// from a checkpoint before the last.
+    #[cfg(feature = "self-checks")]
+    pub(super) fn load_in_pages(changes: &[&Authored]) -> Result<Self, Rejection> {
+        let mut log = Log::new(&AutomergeDocument::genesis_hash(&id()));
+        for change in changes {
+            log.push(&change.header, None);
+        }
+        let document = crate::pages::load_in_pages(changes, changes.len() - 1)
+            .or_else(|why| wrong(format!("the changes do not load in pages: {why:?}")))?;
+        Ok(Self { log, document, cut: 0 })
+    }
+
     /// Verifies a peer's change. `None` if the change needs history from before the snapshot.
     pub(super) fn receive(self, change: &Authored) -> Result<Option<Self>, Rejection> {
         let Self { mut log, document, cut } = self;

@@ -158,6 +158,8 @@ impl RandomHistory {
             Some(known) => return wrong(format!("the writes {set:?} read as {known} and as {reading}")),
             None => {
                 LoggedDocument::new().load(&changes)?.expect(&reading, "with the whole history")?;
+                #[cfg(feature = "self-checks")]
+                LoggedDocument::load_in_pages(&changes)?.expect(&reading, "in pages")?;
                 self.model.read(writes, &reading)?;
                 self.readings.insert(set, reading.clone());
             }

@@ -38,12 +38,12 @@ pub(super) fn next_correction(
     may_correct: &dyn Fn(&Actor) -> bool,
 ) -> Option<Correction> {
     while let Some(pair) = state.attempts.pop_unchecked() {
-        let mut attempts = source.changes().iter().filter(|change| pair.has_attempt(&change.header));
-        if let Some(attempt) = attempts.find(|change| may_correct(&change.header.actor))
+        let mut attempts = source.known_changes().filter(|(header, _)| pair.has_attempt(header));
+        if let Some((header, chunk)) = attempts.find(|(header, _)| may_correct(&header.actor))
             && let Some((edit, key)) = removal(&pair, state)
         {
-            let editor = requests::editor(&attempt.chunk);
-            return Some(Correction { edit, plan: None, key: Some(key), editor, wall: attempt.header.wall });
+            let editor = requests::editor(chunk);
+            return Some(Correction { edit, plan: None, key: Some(key), editor, wall: header.wall });
         }
     }
     None

@@ -44,7 +44,7 @@ impl AutomergeDocument {
     #[doc(hidden)]
     #[must_use]
     pub fn file_with_history(id: &DocumentId, changes: &[Authored]) -> Option<Vec<u8>> {
-        let mut document = Self::from_built(Built::from_changes(&Source::new(genesis(id), None), changes.to_vec())?);
+        let mut document = Self::from_built(Built::from_changes(&Source::new(genesis(id), None), changes)?);
         document.choose_rules();
         let state = document.built.state_if_built()?;
 

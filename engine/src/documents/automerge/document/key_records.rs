@@ -24,10 +24,9 @@ impl Plan {
 impl AutomergeDocument {
     /// Whether a delete's key record has arrived without the delete, which its author may never deliver.
     pub(super) fn lacks_delete(&self, request: Receipt) -> bool {
-        let source = self.built.source();
-        let headers = || source.changes().iter().map(|change| &change.header);
-        let mut key_records =
-            source.changes().iter().filter(|change| direct_request(&change.chunk) == Some(request)).peekable();
-        key_records.peek().is_some() && key_records.all(|record| delete_after(&record.header, headers()).is_none())
+        let changes = self.built.source().known_changes();
+        let headers = || changes.clone().map(|(header, _)| header);
+        let mut key_records = changes.clone().filter(|(_, chunk)| direct_request(chunk) == Some(request)).peekable();
+        key_records.peek().is_some() && key_records.all(|(record, _)| delete_after(record, headers()).is_none())
     }
 }

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::op::{Author, Id};
 
 /// A value for each of some changes. The ids of one change are consecutive, so its first id suffices as the key.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ByOperation<T>(BTreeMap<(Author, u32), T>);
 
 impl<T> ByOperation<T> {

@@ -13,6 +13,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::documents::ChangeHeader;
 use crate::documents::automerge::format::{Author, ByOperation, CORRECTION, Id, Note, OpRole, Original, Receipt};
 use crate::documents::automerge::trees::{Serial, Stamp, TreeRef};
@@ -24,7 +26,7 @@ type RequestHashes = (KeyHash, EditHash);
 
 /// The attempts since the snapshot. A change that is concurrent with a snapshot is applied to an earlier one, so
 /// two concurrent attempts are both here when they meet.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ConcurrentAttempts {
     by_request: BTreeMap<RequestHashes, Vec<Arc<Attempt>>>,
     by_operation: ByOperation<DatedAttempt>,
@@ -36,7 +38,7 @@ pub(crate) struct ConcurrentAttempts {
     unchecked: BTreeSet<usize>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct DatedAttempt {
     attempt: Arc<Attempt>,
     /// When the first of the concurrent attempts was made.
@@ -50,7 +52,7 @@ pub(crate) struct AttemptPair {
 }
 
 /// A change that carries out a request with an idempotency key.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Attempt {
     /// Its author and sequence number, and the changes that it has seen.
     pub(crate) stamp: Arc<Stamp>,
@@ -144,12 +146,6 @@ impl ConcurrentAttempts {
 
     pub(crate) fn has_unchecked(&self) -> bool {
         !self.unchecked.is_empty()
-    }
-
-    /// Whether a search is due that needs the elements which one of the first `applied` changes has seen.
-    pub(super) fn needs_elements_of_first(&self, applied: u32) -> bool {
-        let mut attempts = self.unchecked.iter().flat_map(|index| &self.pairs[*index]);
-        attempts.any(|attempt| attempt.is_diff && attempt.stamp.clock.is_among_first(applied))
     }
 
     /// The queued pairs, each with the index by which [`Self::set_unchecked`] names it.

@@ -13,10 +13,10 @@ use bytes::Bytes;
 use super::document_state::{DocumentState, Invalid};
 use super::held::HeldChange;
 use super::single;
-use super::source::Source;
+use super::source::{Source, with_headers};
 use crate::documents::automerge::format::chunk;
 use crate::documents::automerge::trees::TreeSteps;
-use crate::documents::{Authored, Quarantine};
+use crate::documents::{Authored, NotApplied, Page, Quarantine};
 use crate::identity::ChangeHash;
 
 #[derive(Clone, Debug)]
@@ -40,10 +40,15 @@ impl Built {
     }
 
     /// Applies changes to the snapshot of `source`. `None` unless all are valid.
-    pub(crate) fn from_changes(source: &Source, changes: Vec<Authored>) -> Option<Self> {
-        let (mut source, mut state) = source.restarted().ok()?;
-        source.extend(&mut state, changes, &[])?;
+    pub(crate) fn from_changes(source: &Source, changes: &[Authored]) -> Option<Self> {
+        let (source, state) = source.restarted_with(changes, &BTreeSet::new()).ok()?;
         Some(Self::with_state(source, state))
+    }
+
+    /// Begins at the checkpoint of `source`. `None` if that lacks one of the `needed` versions.
+    pub(crate) fn from_checkpoint(mut source: Source, needed: &BTreeSet<ChangeHash>) -> Option<Self> {
+        source.pin(needed);
+        Self::from_changes(&source, &[])
     }
 
     pub(crate) const fn source(&self) -> &Source {
@@ -77,7 +82,7 @@ impl Built {
     #[cfg(feature = "self-checks")]
     pub(crate) fn stop_pruning(&mut self) {
         self.source.stop_pruning();
-        if self.source.is_pruned() {
+        if self.is_pruned() {
             self.roll_back(self.source.changes().len()).expect("the changes were applied here");
         }
     }
@@ -98,15 +103,44 @@ impl Built {
     pub(crate) fn trial_quickly(&mut self, candidates: &[Bytes]) -> Result<bool, Quarantine> {
         let Self { source, state: Some(state) } = self else { return Ok(false) };
         if source.has_legacy_changes()
-            || source.is_pruned()
+            || state.frontiers.is_pruned()
             || source.is_pruning_due(state)
             || !single::are_small_edits(candidates)
         {
             return Ok(false);
         }
 
-        let changes = candidates.iter().map(with_header).collect::<Option<_>>();
-        changes.and_then(|changes| source.extend(state, changes, &[])).map(|()| true).ok_or(Quarantine::Apply)
+        let changes = with_headers(candidates.iter().cloned()).ok_or(Quarantine::Apply)?;
+        source.extend(state, &changes, &BTreeSet::new()).map_err(|_| Quarantine::Apply)?;
+        if source.lacking(state).is_empty() { Ok(true) } else { Err(Quarantine::Apply) }
+    }
+
+    /// See [`Document::apply_page`](crate::documents::Document::apply_page).
+    pub(crate) fn apply_page(&mut self, page: Page<'_>) -> Result<(), NotApplied> {
+        let changes = with_headers(page.changes.iter().cloned()).ok_or(NotApplied::Invalid)?;
+        let held = self.source.changes().len();
+        let (source, state) = self.parts();
+        match source.extend(state, &changes, page.awaited) {
+            // Later pages may have further repeats, and one rebuild serves them all.
+            Ok(()) if !page.is_last || source.lacking(state).is_empty() => {}
+            Ok(()) | Err(NotApplied::Pruned(_)) => self.rebuild_with(held, changes, page.awaited)?,
+            Err(NotApplied::Invalid) => return Err(NotApplied::Invalid),
+        }
+
+        // The guesses for legacy changes need those that the checkpoint has replaced.
+        let lacks_changes = self.source.has_checkpoint() && self.source.has_legacy_changes();
+        if lacks_changes { Err(NotApplied::Invalid) } else { Ok(()) }
+    }
+
+    /// See [`Document::checkpoint`](crate::documents::Document::checkpoint).
+    pub(crate) fn checkpoint(
+        &mut self,
+        awaited: &BTreeSet<ChangeHash>,
+        bytes_min: usize,
+    ) -> Result<Option<Bytes>, NotApplied> {
+        let (source, state) = self.parts();
+        let is_made = source.checkpoint(state, awaited, bytes_min)?;
+        Ok(source.image().filter(|_| is_made).map(|image| image.bytes().clone()))
     }
 
     /// Applies verified changes. After an error, the document is unusable.
@@ -157,29 +191,35 @@ impl Built {
         self.source.weight() + self.state_if_built().map_or(0, DocumentState::weight)
     }
 
+    #[cfg(feature = "self-checks")]
+    fn is_pruned(&self) -> bool {
+        self.state_if_built().is_some_and(|state| state.frontiers.is_pruned())
+    }
+
     /// Applies all changes, or else returns false and leaves an unpruned state without any of them.
     fn apply_if_all_valid(&mut self, chunks: &[Bytes]) -> Result<bool, Quarantine> {
         let held = self.source.changes().len();
-        let was_pruned = self.source.is_pruned();
-        let changes = || chunks.iter().map(with_header).collect::<Option<Vec<_>>>();
-
-        let apply = || {
-            let (source, state) = self.parts();
-            let applied = source.extend(state, changes()?, &[]);
-            if applied.is_some() || !was_pruned {
-                return applied;
-            }
-
-            // The state was pruned before these changes were known. Now it can be pruned with regard to them.
-            self.state = None;
-            let all = self.source.changes()[..held].iter().map(HeldChange::authored).chain(changes()?).collect();
-            *self = Self::from_changes(&self.source, all)?;
-            Some(())
-        };
-        if let Ok(Some(())) = catch_unwind(AssertUnwindSafe(apply)) {
-            return Ok(true);
+        let page = Page { changes: chunks, awaited: &BTreeSet::new(), is_last: true };
+        match catch_unwind(AssertUnwindSafe(|| self.apply_page(page))) {
+            Ok(Ok(())) => Ok(true),
+            Ok(Err(_)) | Err(_) if self.source.has_checkpoint() => Err(Quarantine::Apply),
+            Ok(Err(_)) | Err(_) => self.roll_back(held).map(|()| false),
         }
-        self.roll_back(held).map(|()| false)
+    }
+
+    /// Builds the state again, from the first `held` changes and the new ones. It was pruned before those were known,
+    /// and can now be pruned with regard to them.
+    fn rebuild_with(
+        &mut self,
+        held: usize,
+        new: Vec<Authored>,
+        awaited: &BTreeSet<ChangeHash>,
+    ) -> Result<(), NotApplied> {
+        self.state = None;
+        let all: Vec<Authored> = self.source.changes()[..held].iter().map(HeldChange::authored).chain(new).collect();
+        let (source, state) = self.source.restarted_with(&all, awaited)?;
+        *self = Self::with_state(source, state);
+        Ok(())
     }
 
     /// Applies a change, or refuses it and leaves the value as it was.
@@ -215,7 +255,7 @@ impl Built {
     /// Decodes a change, unless the state holds it. Bytes that are no change are refused under a zero hash.
     fn decode_if_new(&mut self, chunk: &Bytes) -> Result<Option<(Authored, TreeSteps)>, RefusedCandidate> {
         let malformed = |hash: Option<ChangeHash>| (hash.unwrap_or(ChangeHash([0; 32])), Quarantine::Apply);
-        let change = with_header(chunk).ok_or(malformed(None))?;
+        let change = Authored { chunk: chunk.clone(), header: chunk::reread(chunk).map_err(|_| malformed(None))? };
         let state = self.state();
         if state.history.contains(&change.header.hash) {
             return Ok(None);
@@ -231,8 +271,4 @@ impl Built {
         *self = Self::with_state(source, state);
         Ok(())
     }
-}
-
-fn with_header(chunk: &Bytes) -> Option<Authored> {
-    Some(Authored { chunk: chunk.clone(), header: chunk::reread(chunk).ok()? })
 }

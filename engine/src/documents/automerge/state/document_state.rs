@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::attempts::ConcurrentAttempts;
+use super::frontiers::Frontiers;
+use super::repeats::Repeats;
 use super::replays::{ConcurrentReplays, ReplayedChange};
 use super::revivals::Revivals;
 use crate::documents::automerge::format::{Author, Id, Increment, Note, Original, Receipts, author, links, note};
@@ -27,30 +29,30 @@ use crate::documents::json::{Size, pointer_tokens};
 use crate::documents::lineage::Replayed;
 use crate::documents::{ACTOR_BYTES, ChangeHeader, ChangeKind, OPERATION_COUNTER_MAX};
 
-/// Only the state at a snapshot is serialised, as an [image](super::image). The skipped fields are empty there.
+/// A state is serialised as an [image](super::image).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DocumentState {
     pub(crate) history: History,
     pub(crate) trees: TreePair,
     pub(crate) roots: LifeRoots,
+    /// The versions whose values the trees still hold.
+    pub(super) frontiers: Frontiers,
     /// Whether the plain tree may also have drifted where no slot is marked as touched.
     pub(crate) may_drift_anywhere: bool,
     /// How many edits in a row have left the plain tree alone, because its update did not fit into their changes.
-    #[serde(skip)]
     pub(crate) edits_without_plain: u32,
     /// The idempotency keys of the applied requests.
     pub(crate) receipts: Receipts,
     /// The concurrent attempts of one request, which may have duplicated array elements.
-    #[serde(skip)]
     pub(crate) attempts: ConcurrentAttempts,
     /// The silent changes that may have undone a delete.
-    #[serde(skip)]
     pub(crate) revivals: Revivals,
     /// How far the late changes of each author were replayed.
     pub(crate) replayed: BTreeMap<Author, Replayed>,
     /// The concurrent replays of one late change.
-    #[serde(skip)]
     pub(crate) replays: ConcurrentReplays,
+    /// The changes that depend on what a concurrent one has written.
+    pub(super) repeats: Repeats,
     /// The state began at a base snapshot of release 0.1.0, which drops notes. Later notes may name what it lacks.
     pub(super) may_lack_notes: bool,
 }
@@ -96,6 +98,7 @@ impl DocumentState {
             history,
             trees: TreePair::default(),
             roots: LifeRoots::default(),
+            frontiers: Frontiers::default(),
             may_drift_anywhere: false,
             edits_without_plain: 0,
             receipts: Receipts::default(),
@@ -103,6 +106,7 @@ impl DocumentState {
             revivals: Revivals::default(),
             replayed: BTreeMap::new(),
             replays: ConcurrentReplays::default(),
+            repeats: Repeats::default(),
             may_lack_notes: false,
         }
     }
@@ -285,7 +289,7 @@ impl DocumentState {
     /// inserted, and a delete that has lost only to the engine's own changes.
     fn track_corrections(&mut self, change: &AppliedChange<'_>) {
         let AppliedChange { header, stamp, first, steps, note, increment, .. } = *change;
-        let Self { history, attempts, revivals, .. } = self;
+        let Self { history, attempts, revivals, repeats, .. } = self;
         let seen = |id: Id| history.sees(&stamp.clock, id);
 
         // Increments need no correction, because their receipts make them count once.
@@ -293,6 +297,13 @@ impl DocumentState {
             && increment.is_none()
         {
             attempts.handle_change(note, change.original, stamp, first, header.wall, &seen);
+        }
+
+        // A replay can insert elements beside its increment.
+        if let Some(note) = note
+            && (increment.is_none() || note.replays.is_some())
+        {
+            repeats.handle_change(header.hash, first, note, &seen);
         }
 
         // An attempt that this change has not seen may bring a removed element back.
@@ -361,7 +372,8 @@ impl DocumentState {
         const EMPTY_BYTES: usize = 3_000;
         const REPLAYED_BYTES: usize = 120;
 
-        let requests = self.receipts.weight() + self.attempts.weight() + self.revivals.weight() + self.replays.weight();
+        let observers = self.attempts.weight() + self.revivals.weight() + self.replays.weight() + self.repeats.weight();
+        let requests = self.receipts.weight() + observers;
         EMPTY_BYTES + self.history.weight() + self.trees.weight() + requests + self.replayed.len() * REPLAYED_BYTES
     }
 }

@@ -7,6 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use crate::documents::automerge::format::{Author, ByOperation, Id, links};
 use crate::documents::lineage::{KeyHash, ReplayRecord, Replayed};
 
@@ -15,7 +17,7 @@ use crate::documents::lineage::{KeyHash, ReplayRecord, Replayed};
 const SEARCHES_MAX: u8 = 2;
 
 /// The replays since the snapshot.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ConcurrentReplays {
     pub(crate) by_operation: ByOperation<ReplayedChange>,
     /// The latest replay of each request.
@@ -35,7 +37,7 @@ pub(crate) struct ConcurrentReplays {
 }
 
 /// A change that replays one late change.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplayedChange {
     pub(crate) first: Id,
     pub(crate) last_op: u32,
@@ -47,7 +49,7 @@ pub(crate) struct ReplayedChange {
 }
 
 /// For each sequence number of a late actor, the first replay whose replay record has reached it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct FirstReplays {
     fields: BTreeMap<u64, Id>,
     increments: BTreeMap<u64, Id>,
@@ -102,10 +104,6 @@ impl ConcurrentReplays {
         let may_be_stale =
             may_have_skipped || !self.duplicated.is_empty() || self.creations.len() > 1 || self.corrections.len() > 1;
         self.searches_due = if may_be_stale { SEARCHES_MAX } else { 0 };
-    }
-
-    pub(super) const fn is_unchecked(&self) -> bool {
-        self.searches_due > 0
     }
 
     /// Whether the operation belongs to a write with a base, and `has_seen` selects another attempt of that.

@@ -14,12 +14,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::replays::ConcurrentReplays;
 use crate::documents::automerge::format::{Author, Id};
 use crate::documents::automerge::trees::{History, Stamp};
 
 /// Considers the changes since the snapshot, which include all that are concurrent with a head.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Revivals {
     /// The changes that must not revive the document, by author and sequence number.
     silent: BTreeSet<(Author, u64)>,

@@ -8,6 +8,8 @@
 
 mod pruned;
 mod pruning;
+mod stamps;
+mod viewers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,14 +18,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::pruned::MergedParts;
+use self::pruning::Audience;
+use self::stamps::StoredStamp;
+use self::viewers::Viewers;
 use super::document_state::DocumentState;
 use super::held::HeldChange;
 use crate::documents::automerge::format::{
-    Atom, Author, Encoded, Envelope, Id, Op, OpAction, Operations, Receipts, Target, author, chunk, pack, unpack,
+    Atom, Author, Encoded, Envelope, Id, Op, OpAction, Operations, Receipts, Target, chunk, pack, unpack,
 };
-use crate::documents::automerge::trees::{History, Stamps, TreePair};
+use crate::documents::automerge::trees::{History, Stamp, Stamps, TreePair};
 use crate::documents::lineage::Replayed;
-use crate::documents::{Actor, CHANGE_OPS_MAX, ChangeHeader, Cut};
+use crate::documents::{Actor, CHANGE_OPS_MAX, Cut};
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
@@ -38,7 +43,7 @@ const UNPACKED_BYTES_MAX: usize = 256 << 20;
 #[derive(Serialize, Deserialize)]
 struct ExtraState {
     /// What the changes at the cut have seen.
-    stamps: Stamps,
+    stamps: Vec<(ChangeHash, StoredStamp)>,
     merged: MergedParts,
     /// The remembered idempotency keys.
     receipts: Receipts,
@@ -51,28 +56,34 @@ struct ExtraState {
 /// Encodes a snapshot. `state` holds exactly the changes before the cut, and `later` are the known changes after it.
 pub(crate) fn encode(state: DocumentState, later: &[&HeldChange]) -> Option<Bytes> {
     let DocumentState { history, trees, mut receipts, replayed, may_lack_notes, .. } = state;
-    let later = headers(later);
-    let is_settled = settled(&history, &later)?;
-    let stamps = stamps_for(&history, &later);
+    let viewers = earliest_viewers(&history, later)?;
+    let stamps = stamps_for(&history, later);
 
-    let (plain, merged) = pruning::prune(&trees, &roots(&stamps), &is_settled);
+    let roots = roots(stamps.iter().map(|(_, stamp)| *stamp));
+    let (plain, merged) = pruning::prune(&trees, &roots, Audience::AtLeast, &viewers);
     drop(trees);
-    receipts.prune(&is_settled);
+    receipts.prune(&|id| viewers.is_settled(id));
 
+    let stamps = stamps.into_iter().map(|(hash, stamp)| (hash, StoredStamp::new(stamp, &history))).collect();
     let message = format!("{STATE_PREFIX}{}", pack(&ExtraState { stamps, merged, receipts, replayed, may_lack_notes }));
     Some(encode_chain(&plain, history.last_op(), &message).concat().into())
 }
 
 /// Like [`encode`], but only the changes that rebuild the plain tree. The last one descends from all others.
 pub(crate) fn plain_changes(state: &DocumentState, later: &[&HeldChange]) -> Option<Vec<Change>> {
-    let (plain, _) = pruning::prune(&state.trees, &BTreeSet::new(), &settled(&state.history, &headers(later))?);
+    let viewers = earliest_viewers(&state.history, later)?;
+    let (plain, _) = pruning::prune(&state.trees, &BTreeSet::new(), Audience::AtLeast, &viewers);
     encode_chain(&plain, state.history.last_op(), "").iter().map(|chunk| Change::try_from(&chunk[..]).ok()).collect()
 }
 
-/// Gives the state the trees that [`encode`] and [`decode`] would give. After `None`, it is unusable.
-pub(crate) fn prune(state: &mut DocumentState, later: &[&ChangeHeader]) -> Option<()> {
-    let roots = roots(&stamps_for(&state.history, later));
-    let (plain, merged) = pruning::prune(&state.trees, &roots, &settled(&state.history, later)?);
+/// Drops the values that are live at none of the state's frontiers. After `None`, the state is unusable.
+pub(super) fn prune(state: &mut DocumentState) -> Option<()> {
+    let history = &state.history;
+    let stamps: Vec<&Stamp> = state.frontiers.kept().iter().filter_map(|hash| Some(&**history.stamp(hash)?)).collect();
+    let clocks: Vec<_> = stamps.iter().map(|stamp| stamp.clock.clone()).collect();
+
+    let roots = roots(stamps.into_iter());
+    let (plain, merged) = pruning::prune(&state.trees, &roots, Audience::Exactly, &Viewers::new(history, &clocks));
 
     // Free the old trees first, to lower the peak of memory.
     state.trees = TreePair::default();
@@ -80,38 +91,23 @@ pub(crate) fn prune(state: &mut DocumentState, later: &[&ChangeHeader]) -> Optio
     Some(())
 }
 
-/// How many operations of the `applied` changes one of the `later` changes has not seen.
-pub(super) fn unsettled_ops(history: &History, applied: &[HeldChange], later: &[&ChangeHeader]) -> Option<u64> {
-    let is_settled = settled(history, later)?;
-    let mut ops = 0;
-    for HeldChange { header, .. } in applied {
-        if !is_settled(Id { counter: u32::try_from(header.start_op).ok()?, author: author(&header.actor.0)? }) {
-            ops += header.ops;
-        }
-    }
-    Some(ops)
-}
-
-fn headers<'a>(changes: &[&'a HeldChange]) -> Vec<&'a ChangeHeader> {
-    changes.iter().map(|change| &change.header).collect()
-}
-
 /// The stamps of the heads, and of the changes that the `later` ones depend on.
-fn stamps_for(history: &History, later: &[&ChangeHeader]) -> Stamps {
-    history.stamps_at_cut(&later.iter().flat_map(|header| &header.deps).copied().collect())
+fn stamps_for<'a>(history: &'a History, later: &[&HeldChange]) -> Vec<(ChangeHash, &'a Stamp)> {
+    let deps = later.iter().flat_map(|change| &change.header.deps);
+    let hashes: BTreeSet<&ChangeHash> = history.heads().iter().chain(deps).collect();
+    hashes.into_iter().filter_map(|hash| Some((*hash, &**history.stamp(hash)?))).collect()
 }
 
-/// Returns the test of whether all `later` changes have seen an operation.
-fn settled<'a>(history: &'a History, later: &[&ChangeHeader]) -> Option<impl Fn(Id) -> bool + use<'a>> {
-    // Each later change descends from one whose dependencies are all applied, so the clocks of those suffice.
-    let deps = later.iter().map(|header| &header.deps);
+/// The clocks of the first of the `later` changes. Each of the others has seen all that one of these has.
+fn earliest_viewers(history: &History, later: &[&HeldChange]) -> Option<Viewers> {
+    let deps = later.iter().map(|change| &change.header.deps);
     let first: BTreeSet<_> = deps.filter(|deps| deps.iter().all(|dep| history.contains(dep))).collect();
 
     let mut clocks = Vec::new();
     for deps in first {
         clocks.push(history.clock_after(&history.parents(deps)?));
     }
-    Some(move |id: Id| clocks.iter().all(|clock| history.sees(clock, id)))
+    Some(Viewers::new(history, &clocks))
 }
 
 /// Rebuilds the state from an untrusted snapshot.
@@ -140,7 +136,8 @@ pub(crate) fn decode(genesis: ChangeHash, cut: &Cut, bytes: &[u8]) -> Option<Doc
 /// Builds the plain tree from `ops`, and all else from `extra`.
 fn restore(genesis: ChangeHash, cut: &Cut, ops: Vec<Op>, extra: ExtraState) -> Option<DocumentState> {
     let ExtraState { stamps, merged, receipts, replayed, may_lack_notes } = extra;
-    let trees = pruned::restore(ops, merged, &roots(&stamps))?;
+    let stamps: Stamps = stamps.into_iter().map(|(hash, stamp)| (hash, stamp.into_stamp())).collect();
+    let trees = pruned::restore(ops, merged, &roots(stamps.iter().map(|(_, stamp)| stamp)))?;
     let history = History::from_snapshot(genesis, cut, stamps)?;
 
     let mut state = DocumentState { receipts, replayed, may_lack_notes, ..DocumentState::new(history) };
@@ -186,8 +183,8 @@ fn packed_extra_state(change: &[u8]) -> Option<&str> {
 }
 
 /// The top-level maps that the stamps name. Each life has its own.
-fn roots(stamps: &Stamps) -> BTreeSet<Id> {
-    stamps.iter().flat_map(|(_, stamp)| stamp.lives.iter().chain(&stamp.lingering)).map(|life| life.root).collect()
+fn roots<'a>(stamps: impl Iterator<Item = &'a Stamp>) -> BTreeSet<Id> {
+    stamps.flat_map(|stamp| stamp.lives.iter().chain(&stamp.lingering)).map(|life| life.root).collect()
 }
 
 /// Chains sorted operations into as few changes as possible. The last changes raise the operation counter to `last_op`

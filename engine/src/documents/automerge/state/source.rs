@@ -6,46 +6,66 @@
 //! # Long histories
 //!
 //! A state holds every overwritten value, so 1,000 rewrites would take 1,000 times the document's memory. While it
-//! applies a long history, the source therefore prunes the state whenever that exceeds the `PruningThreshold`, exactly
-//! as a snapshot would. As after a snapshot, a change that was not known at that time must have seen all that was
-//! applied. For any other change, and to judge an invalid one, the document builds its state again.
+//! applies a long history, the source therefore prunes the state whenever that exceeds the `PruningThreshold`. It keeps
+//! the [versions](super::frontiers) that the waiting changes build on. For a change that needs another, and to judge an
+//! invalid one, the document builds its state again.
+//!
+//! The encoded changes grow with the history too. A snapshot replaces them, but none fits into concurrent branches. The
+//! engine then asks for a [checkpoint](super::image), at which the source begins from then on.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 
 use super::document_state::{DocumentState, Invalid, Rules};
 use super::held::HeldChange;
-use super::image::StateImage;
+use super::image::{Origin, StateImage};
 use super::snapshot;
+use crate::documents::automerge::format::{chunk, note};
 use crate::documents::automerge::trees::{History, TreeStep, TreeSteps};
-use crate::documents::{Authored, ChangeHeader, Quarantine};
+use crate::documents::gate::BYTES_PER_OP;
+use crate::documents::{Authored, ChangeHeader, NotApplied, Quarantine};
 use crate::identity::ChangeHash;
+use crate::marks::upkeep;
 
-/// A state is pruned once it has `ops` operations, plus `ops_per_value` for each value that it shows.
+/// With more frontiers, a pruning would take long and drop little.
+const FRONTIERS_MAX: usize = 1_024;
+
+/// A state is pruned once it has `ops` operations, plus `ops_per_value` for each value that it shows. A text counts
+/// as one more of each for every [`BYTES_PER_OP`].
 #[derive(Clone, Copy, Debug)]
 struct PruningThreshold {
     ops: u32,
     ops_per_value: u32,
+    /// It has also grown by this factor since its last pruning. A checkpoint likewise replaces this many times the bytes
+    /// of the previous one. Both thus cost no more than a share of applying the changes.
+    growth: u32,
 }
 
 impl PruningThreshold {
     /// Pruning copies the state, which costs about as much as applying ten operations for each value.
-    const DEFAULT: Self = Self { ops: 20_000, ops_per_value: 8 };
+    const DEFAULT: Self = Self { ops: 20_000, ops_per_value: 8, growth: 2 };
 }
 
-/// A document's snapshot, if it has one, and the changes after it.
+/// A document's snapshot or checkpoint, if it has one, and the changes after it.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
     genesis: ChangeHash,
-    /// The state at the snapshot.
+    /// The state at the snapshot or checkpoint.
     image: Option<StateImage>,
-    /// The changes after the snapshot, in the order of their application.
+    has_checkpoint: bool,
+    /// The changes between the snapshot and the checkpoint that a correction or a retry may still ask for.
+    remembered: Vec<Authored>,
+    /// The changes after the image, in the order of their application.
     changes: Vec<HeldChange>,
     /// The encoded size of the changes.
     bytes: usize,
     has_legacy_changes: bool,
+    /// The versions that every pruning keeps, because a change has needed them that did not name them as its parents.
+    pinned: BTreeSet<ChangeHash>,
     threshold: PruningThreshold,
-    /// How many changes the state held when it was last pruned, or zero.
-    pruned_at: u32,
-    /// After an attempt to prune, the next waits until the state has this many operations.
-    next_pruning_ops: usize,
+    /// The size of the state after its last pruning, in operations.
+    pruned_ops: usize,
 }
 
 impl Source {
@@ -53,12 +73,14 @@ impl Source {
         Self {
             genesis,
             image,
+            has_checkpoint: false,
+            remembered: Vec::new(),
             changes: Vec::new(),
             bytes: 0,
             has_legacy_changes: false,
             threshold: PruningThreshold::DEFAULT,
-            pruned_at: 0,
-            next_pruning_ops: 0,
+            pinned: BTreeSet::new(),
+            pruned_ops: 0,
         }
     }
 
@@ -70,12 +92,22 @@ impl Source {
         &self.changes
     }
 
+    /// The header and the bytes of each of the changes, and of those that the checkpoint remembers.
+    pub(crate) fn known_changes(&self) -> impl Iterator<Item = (&ChangeHeader, &Bytes)> + Clone {
+        let remembered = self.remembered.iter().map(|change| (&change.header, &change.chunk));
+        remembered.chain(self.changes.iter().map(|change| (&change.header, &change.chunk)))
+    }
+
     pub(crate) const fn image(&self) -> Option<&StateImage> {
         self.image.as_ref()
     }
 
     pub(super) const fn has_snapshot(&self) -> bool {
         self.image.is_some()
+    }
+
+    pub(super) const fn has_checkpoint(&self) -> bool {
+        self.has_checkpoint
     }
 
     /// Whether the document has neither a snapshot nor a change.
@@ -87,15 +119,12 @@ impl Source {
         self.has_legacy_changes
     }
 
-    pub(super) const fn is_pruned(&self) -> bool {
-        self.pruned_at > 0
-    }
-
     /// Estimates the bytes that the source takes in memory.
     pub(crate) fn weight(&self) -> usize {
         const OVERHEAD_BYTES: usize = 96;
         const CHANGE_BYTES: usize = size_of::<HeldChange>() + OVERHEAD_BYTES;
-        self.image().map_or(0, |image| image.bytes().len()) + self.bytes + self.changes.len() * CHANGE_BYTES
+        let remembered_bytes: usize = self.remembered.iter().map(|change| change.chunk.len() + CHANGE_BYTES).sum();
+        self.image_bytes() + remembered_bytes + self.bytes + self.changes.len() * CHANGE_BYTES
     }
 
     /// Records a creation or an empty change of a document that has no state yet.
@@ -121,52 +150,123 @@ impl Source {
         outcome.map(drop)
     }
 
-    /// Applies changes, and prunes the state on the way. That leaves it fit for the `later` changes too.
+    /// Applies changes, and prunes the state on the way. That leaves it fit for later changes whose parents are
+    /// `awaited`. After an error, the state must be rebuilt.
     ///
-    /// Returns `None` if a change is invalid or needs what was pruned. The state must then be rebuilt.
-    pub(crate) fn extend(
+    /// If one of the changes is a repeat, the state may afterwards [lack](Source::lacking) a version.
+    pub(super) fn extend(
         &mut self,
         state: &mut DocumentState,
-        mut changes: Vec<Authored>,
-        later: &[&HeldChange],
-    ) -> Option<()> {
-        // Nothing that a waiting change has not seen can be pruned. So a late change goes back to where it was made.
-        if changes.iter().map(|change| change.header.ops).sum::<u64>() > u64::from(self.threshold.ops) {
-            changes.sort_by_key(|change| change.header.start_op);
-        }
-
-        let pruned_before = self.pruned_at;
-        let mut changes = changes.into_iter();
-        while let Some(change) = changes.next() {
+        changes: &[Authored],
+        awaited: &BTreeSet<ChangeHash>,
+    ) -> Result<(), NotApplied> {
+        for (index, change) in changes.iter().enumerate() {
             if state.history.contains(&change.header.hash) {
                 continue;
             }
-            if pruned_before > 0 && !state.history.follows_first(pruned_before, &change.header.deps) {
-                return None;
+            let lacking = state.frontiers.lacking_for(&state.history, &change.header.deps);
+            if !lacking.is_empty() {
+                upkeep!("parent was pruned");
+                return Err(NotApplied::Pruned(lacking));
             }
 
             if self.is_pruning_due(state) {
-                let waiting = changes.as_slice().iter().chain([&change]).map(|change| &change.header);
-                self.prune(state, &waiting.chain(later.iter().map(|change| &change.header)).collect::<Vec<_>>())?;
+                let parents = changes[index..].iter().flat_map(|waiting| &waiting.header.deps);
+                self.prune(state, parents.chain(awaited)).ok_or(NotApplied::Invalid)?;
             }
-            let steps = TreeSteps::decode(&change.chunk, &mut state.trees.pool).ok()?;
-            self.apply(state, change, steps).ok()?;
+            let steps = TreeSteps::decode(&change.chunk, &mut state.trees.pool).map_err(|_| NotApplied::Invalid)?;
+            self.apply(state, change.clone(), steps).map_err(|_| NotApplied::Invalid)?;
         }
 
-        // A retry may have revived an element that its first attempt held, and that was removed and pruned since.
-        if state.attempts.needs_elements_of_first(self.pruned_at) {
-            return None;
-        }
-        Some(())
+        self.pinned.extend(state.repeats.changes());
+        Ok(())
     }
 
-    /// The state at the snapshot, with a source that has no changes.
+    /// The pinned versions that the state has lost. Unless there are none, it must be rebuilt before it is read.
+    pub(super) fn lacking(&self, state: &DocumentState) -> BTreeSet<ChangeHash> {
+        self.pinned.iter().copied().filter(|change| state.frontiers.lacks(&state.history, change)).collect()
+    }
+
+    /// Makes every pruning keep these versions, also in the sources that are restarted from this one.
+    pub(super) fn pin(&mut self, versions: &BTreeSet<ChangeHash>) {
+        self.pinned.extend(versions);
+    }
+
+    /// Replaces the changes with a checkpoint, if they have `bytes_min` or more. Returns whether it has done so.
+    ///
+    /// The guesses for legacy changes need all of them, so those stay.
+    pub(super) fn checkpoint(
+        &mut self,
+        state: &mut DocumentState,
+        awaited: &BTreeSet<ChangeHash>,
+        bytes_min: usize,
+    ) -> Result<bool, NotApplied> {
+        let amortised_bytes = self.threshold.growth as usize * self.image_bytes();
+        if self.bytes < bytes_min.max(amortised_bytes) || self.has_legacy_changes {
+            return Ok(false);
+        }
+        self.prune(state, awaited.iter()).ok_or(NotApplied::Invalid)?;
+
+        // A correction names the editor of an attempt, which is a frontier, or of a delete. A delete, its key record and
+        // the change that names its editor have no operations besides a note.
+        let is_remembered =
+            |header: &ChangeHeader| header.ops <= note::OPS as u64 || state.frontiers.kept().contains(&header.hash);
+        let known = self.known_changes().filter(|(header, _)| is_remembered(header));
+        let chunks: Vec<Bytes> = known.map(|(_, chunk)| Bytes::copy_from_slice(chunk)).collect();
+
+        let origin = self.image().map_or_else(|| Origin::new(self.genesis, None), StateImage::origin);
+        self.image = None;
+        self.changes = Vec::new();
+        self.bytes = 0;
+        self.image = Some(StateImage::new(state, &chunks, origin));
+        self.has_checkpoint = true;
+        self.remembered = with_headers(chunks).ok_or(NotApplied::Invalid)?;
+        Ok(true)
+    }
+
+    /// The state at the image, with a source that has no changes after it.
     pub(crate) fn restarted(&self) -> Result<(Self, DocumentState), Quarantine> {
-        let state = match &self.image {
+        let (state, remembered) = match &self.image {
             Some(image) => image.decode().ok_or(Quarantine::Apply)?,
-            None => DocumentState::new(History::new(self.genesis)),
+            None => (DocumentState::new(History::new(self.genesis)), Vec::new()),
         };
-        Ok((Self { threshold: self.threshold, ..Self::new(self.genesis, self.image.clone()) }, state))
+        let source = Self {
+            has_checkpoint: state.frontiers.is_pruned(),
+            remembered: with_headers(remembered).ok_or(Quarantine::Apply)?,
+            pinned: self.pinned.union(state.repeats.changes()).copied().collect(),
+            threshold: self.threshold,
+            ..Self::new(self.genesis, self.image.clone())
+        };
+        Ok((source, state))
+    }
+
+    /// Applies changes to the state at the image, and pins the versions that repeats turn out to need.
+    pub(super) fn restarted_with(
+        &self,
+        changes: &[Authored],
+        awaited: &BTreeSet<ChangeHash>,
+    ) -> Result<(Self, DocumentState), NotApplied> {
+        let mut pinned = BTreeSet::new();
+        loop {
+            let (mut source, mut state) = self.restarted().map_err(|_| NotApplied::Invalid)?;
+            source.pin(&pinned);
+            if !source.lacking(&state).is_empty() {
+                return Err(NotApplied::Pruned(source.pinned));
+            }
+
+            // All changes are known now, so only a checkpoint can lack the parent of one.
+            source.extend(&mut state, changes, awaited)?;
+            if source.lacking(&state).is_empty() {
+                return Ok((source, state));
+            }
+
+            // The next round finds the same repeats, and so is the last.
+            upkeep!("repeated change was pruned");
+            if source.pinned == pinned {
+                return Err(NotApplied::Invalid);
+            }
+            pinned = source.pinned;
+        }
     }
 
     /// Builds the state of the selected changes, which must include their ancestors, and returns it with its source.
@@ -175,11 +275,9 @@ impl Source {
         is_selected: impl Fn(&ChangeHeader) -> bool,
     ) -> Result<(Self, DocumentState), Quarantine> {
         let (selected, later): (Vec<_>, Vec<_>) = self.changes.iter().partition(|change| is_selected(&change.header));
-        let (mut source, mut state) = self.restarted()?;
-        match source.extend(&mut state, selected.iter().map(|change| change.authored()).collect(), &later) {
-            Some(()) => Ok((source, state)),
-            None => self.rebuilt_unpruned(selected),
-        }
+        let awaited = later.iter().flat_map(|change| &change.header.deps).copied().collect();
+        let changes: Vec<Authored> = selected.iter().map(|change| change.authored()).collect();
+        self.restarted_with(&changes, &awaited).or_else(|_| self.rebuilt_unpruned(selected))
     }
 
     /// Like [`Source::rebuilt`] for these of its changes, but the state keeps every value.
@@ -198,9 +296,9 @@ impl Source {
         Ok((source, state))
     }
 
-    #[cfg(feature = "planted")]
+    #[cfg(any(feature = "planted", feature = "self-checks"))]
     pub(crate) const fn prune_eagerly(&mut self) {
-        self.threshold = PruningThreshold { ops: 0, ops_per_value: 0 };
+        self.threshold = PruningThreshold { ops: 0, ops_per_value: 0, growth: 0 };
     }
 
     #[cfg(feature = "self-checks")]
@@ -209,28 +307,27 @@ impl Source {
     }
 
     pub(super) fn is_pruning_due(&self, state: &DocumentState) -> bool {
-        let PruningThreshold { ops, ops_per_value } = self.threshold;
-        let ops_max = ops as usize + ops_per_value as usize * state.size_max().nodes;
-
-        // The searches for what a retry or a second replay has revived look at overwritten values.
-        let needs_history = state.replays.is_unchecked() || state.attempts.has_unchecked();
-        state.trees.pool.next().index() > ops_max.max(self.next_pruning_ops) && !needs_history
+        let PruningThreshold { ops, ops_per_value, growth } = self.threshold;
+        let shown = state.size_max();
+        let ops_max = ops as usize + ops_per_value as usize * (shown.nodes + shown.bytes / BYTES_PER_OP);
+        ops_of(state) > ops_max.max(growth as usize * self.pruned_ops)
     }
 
-    /// Drops the values that none of the `waiting` changes can name, unless too few would go. After `None`, the state
-    /// is unusable.
-    fn prune(&mut self, state: &mut DocumentState, waiting: &[&ChangeHeader]) -> Option<()> {
-        /// At most this share of the operations may be unknown to a waiting change.
-        const UNSETTLED_SHARE: u64 = 4;
-
-        let ops = u64::from(state.trees.pool.next().0);
-        let unsettled_ops = snapshot::unsettled_ops(&state.history, &self.changes, waiting);
-        if unsettled_ops.is_some_and(|unsettled| unsettled <= ops / UNSETTLED_SHARE) {
-            snapshot::prune(state, waiting)?;
-            self.pruned_at = state.history.applied();
+    /// Drops the values that no change can name whose parents are `awaited`, or are applied later. After `None`, the
+    /// state is unusable.
+    fn prune<'a>(&mut self, state: &mut DocumentState, awaited: impl Iterator<Item = &'a ChangeHash>) -> Option<()> {
+        self.pinned.extend(state.repeats.changes());
+        state.frontiers.advance(&state.history, awaited.copied().chain(self.pinned.iter().copied()));
+        upkeep!("pruned between branches", state.frontiers.kept().len() > 1);
+        if state.frontiers.kept().len() <= FRONTIERS_MAX {
+            snapshot::prune(state)?;
         }
-        self.next_pruning_ops = 2 * state.trees.pool.next().index();
+        self.pruned_ops = ops_of(state);
         Some(())
+    }
+
+    fn image_bytes(&self) -> usize {
+        self.image().map_or(0, |image| image.bytes().len())
     }
 
     fn push(&mut self, change: HeldChange) {
@@ -242,4 +339,14 @@ impl Source {
         }
         self.changes.push(change);
     }
+}
+
+/// The size of a state's trees, in the unit of the [`PruningThreshold`].
+fn ops_of(state: &DocumentState) -> usize {
+    state.trees.pool.next().index() + state.trees.pool.text_bytes() / BYTES_PER_OP
+}
+
+/// `None` if one of the chunks is no change.
+pub(super) fn with_headers(chunks: impl IntoIterator<Item = Bytes>) -> Option<Vec<Authored>> {
+    chunks.into_iter().map(|chunk| Some(Authored { header: chunk::reread(&chunk).ok()?, chunk })).collect()
 }

@@ -56,9 +56,9 @@ pub(crate) struct AuthorPrefix {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct VectorClock {
     /// Changes before a cut share index 0.
-    #[serde(skip)]
     index: u32,
-    behind: BTreeMap<Author, AuthorPrefix>,
+    /// By ascending author. Each change of a long branch has one, and a map would take ten times the memory.
+    behind: Box<[(Author, AuthorPrefix)]>,
 }
 
 /// What later changes need to know of a change.
@@ -97,6 +97,11 @@ impl Stamp {
 }
 
 impl VectorClock {
+    /// The clock of a change before the cut, which has all other changes there but for these prefixes.
+    pub(crate) fn at_cut(behind: BTreeMap<Author, AuthorPrefix>) -> Self {
+        Self { index: 0, behind: behind.into_iter().collect() }
+    }
+
     /// Whether this is the clock of one of the first `applied` changes.
     pub(crate) const fn is_among_first(&self, applied: u32) -> bool {
         self.index <= applied
@@ -105,6 +110,11 @@ impl VectorClock {
     /// For the clock of the latest change: whether that has seen all others.
     pub(crate) fn has_no_exceptions(&self) -> bool {
         self.behind.is_empty()
+    }
+
+    fn exception(&self, author: &Author) -> Option<AuthorPrefix> {
+        let at = self.behind.binary_search_by_key(&author, |(other, _)| other).ok()?;
+        Some(self.behind[at].1)
     }
 }
 
@@ -120,7 +130,7 @@ impl History {
         }
     }
 
-    /// Creates the history that begins at a cut. `stamps` come from [`History::stamps_at_cut`].
+    /// Creates the history that begins at a cut. Each clock in `stamps` comes from [`VectorClock::at_cut`].
     pub(crate) fn from_snapshot(genesis: ChangeHash, cut: &Cut, stamps: Stamps) -> Option<Self> {
         let mut history = Self::new(genesis);
         history.stamps.insert(genesis, None);
@@ -145,16 +155,16 @@ impl History {
         let life = Arc::new(Life::default());
         let mut stamps = Stamps::new();
         // The genesis shares index 0 with the cut, so its clock must exclude every author.
-        let mut genesis_stamp = Stamp::default();
+        let mut unseen_by_genesis = BTreeMap::new();
         for kept in cut.kept() {
             let progress = AuthorPrefix { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
             let author = author(&kept.actor)?;
             let lives = vec![Arc::clone(&life)];
             stamps.push((kept.hash, Stamp { author, progress, lives, is_delete: kept.deletes, ..Stamp::default() }));
-            genesis_stamp.clock.behind.insert(author, AuthorPrefix::default());
+            unseen_by_genesis.insert(author, AuthorPrefix::default());
         }
 
-        stamps.push((genesis, genesis_stamp));
+        stamps.push((genesis, Stamp { clock: VectorClock::at_cut(unseen_by_genesis), ..Stamp::default() }));
         Self::from_snapshot(genesis, cut, stamps)
     }
 
@@ -217,12 +227,12 @@ impl History {
                 }
             }
         }
-        VectorClock { index: self.applied + 1, behind }
+        VectorClock { index: self.applied + 1, behind: behind.into_iter().collect() }
     }
 
     /// Whether a change with this clock and sequence number continues its author's changes.
     pub(crate) fn is_next(&self, clock: &VectorClock, author: &Author, seq: u64) -> bool {
-        self.applied_prefix(author).seq + 1 == seq && !clock.behind.contains_key(author)
+        self.applied_prefix(author).seq + 1 == seq && clock.exception(author).is_none()
     }
 
     /// Records an applied change. The stamp's clock must come from [`History::clock_after`].
@@ -260,13 +270,6 @@ impl History {
         self.applied
     }
 
-    /// Whether a change with these dependencies has seen all of the first `applied` changes.
-    pub(crate) fn follows_first(&self, applied: u32, deps: &[ChangeHash]) -> bool {
-        let Some(parents) = self.parents(deps) else { return false };
-        let first = VectorClock { index: applied, behind: BTreeMap::new() };
-        self.clock_after(&parents).behind.iter().all(|(author, seen)| *seen >= self.seen_prefix(&first, author))
-    }
-
     /// Whether the change with the operation `by` has seen `id`. It searches all changes since the cut.
     pub(crate) fn has_seen(&self, by: Id, id: Id) -> bool {
         self.clock_of(by).is_some_and(|clock| self.sees(clock, id))
@@ -300,26 +303,15 @@ impl History {
         self.heads.iter().filter_map(|head| self.stamp(head).cloned()).collect()
     }
 
-    /// The stamps of the heads and of `deps`, for a cut after the last applied change.
-    pub(crate) fn stamps_at_cut(&self, deps: &BTreeSet<ChangeHash>) -> Stamps {
-        let hashes: BTreeSet<&ChangeHash> = self.heads.iter().chain(deps).collect();
-        hashes.into_iter().filter_map(|hash| Some((*hash, self.stamp_at_cut(self.stamp(hash)?)))).collect()
+    /// The exceptions that a clock would have at the index of the latest change.
+    pub(crate) fn behind(&self, clock: &VectorClock) -> BTreeMap<Author, AuthorPrefix> {
+        self.unseen_authors(clock).map(|author| (*author, self.seen_prefix(clock, author))).collect()
     }
 
-    fn stamp_at_cut(&self, stamp: &Stamp) -> Stamp {
-        let life_at_cut = |life: &Arc<Life>| Arc::new(Life { clock: self.clock_at_cut(&life.clock), ..**life });
-        Stamp {
-            clock: self.clock_at_cut(&stamp.clock),
-            lives: stamp.lives.iter().map(life_at_cut).collect(),
-            lingering: stamp.lingering.iter().map(life_at_cut).collect(),
-            ..*stamp
-        }
-    }
-
-    /// The same set of changes once all applied ones have index 0: each author that it lacks becomes an exception.
-    fn clock_at_cut(&self, clock: &VectorClock) -> VectorClock {
-        let behind = self.unseen_authors(clock).map(|author| (*author, self.seen_prefix(clock, author))).collect();
-        VectorClock { index: 0, behind }
+    /// The authors of which a clock may lack applied operations, each with the last counter that it includes.
+    pub(crate) fn partly_seen(&self, clock: &VectorClock) -> impl Iterator<Item = (Author, u32)> {
+        let behind = self.behind(clock).into_iter().filter(|(author, _)| self.authors.contains_key(author));
+        behind.map(|(author, seen)| (author, seen.last_op))
     }
 
     /// An estimate of the memory in use, in bytes.
@@ -336,13 +328,13 @@ impl History {
     /// The authors of applied changes that the clock may lack. An author can appear twice.
     fn unseen_authors<'a>(&'a self, clock: &'a VectorClock) -> impl Iterator<Item = &'a Author> {
         let later = self.recent.range((clock.index + 1, Author::default())..).map(|(_, author)| author);
-        clock.behind.keys().chain(later)
+        clock.behind.iter().map(|(author, _)| author).chain(later)
     }
 
     /// How many of the author's changes the clock includes.
     fn seen_prefix(&self, clock: &VectorClock, author: &Author) -> AuthorPrefix {
-        if let Some(progress) = clock.behind.get(author) {
-            return *progress;
+        if let Some(progress) = clock.exception(author) {
+            return progress;
         }
 
         let Some(Authorship { changes, .. }) = self.authors.get(author) else { return AuthorPrefix::default() };

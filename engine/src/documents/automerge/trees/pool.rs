@@ -177,6 +177,11 @@ impl Pool {
         name.first().cmp(&other.first()).then_with(|| name.cmp(other))
     }
 
+    /// The size of all field names and texts.
+    pub(crate) const fn text_bytes(&self) -> usize {
+        self.text.len()
+    }
+
     /// Approximate heap bytes.
     pub(crate) fn weight(&self) -> usize {
         const RUN_BYTES: usize = 110;

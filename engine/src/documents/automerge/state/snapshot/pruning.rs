@@ -1,21 +1,35 @@
 //! Reduces the trees of a state to what later changes can still need.
 //!
-//! Some later changes may be concurrent with the cut. An operation is *settled* if all of them have seen it. A value is
-//! dropped only if all operations that overwrote it are settled, so no later change can tell the difference.
+//! Some later changes may be concurrent with applied ones. The [`Viewers`] are the clocks of what they have seen, and an
+//! operation is *settled* if all of those include it.
 //!
-//! For example, A deletes the object `address` before the cut. If a later change of B has not seen that delete, it may
-//! write to `address.city`, so the snapshot keeps the object. Otherwise [`Pruning`] leaves it out.
+//! For example, A deletes the object `address`. If a later change of B has seen the object but not that delete, it may
+//! write to `address.city`, so the object stays. If B has seen the delete too, it goes. If B has seen neither, the
+//! [`Audience`] decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::pruned::{MergedParts, Node, Position, PrunedCopies};
+use super::viewers::{ViewerSet, Viewers};
 use crate::documents::automerge::format::{Atom, Id, Op, OpAction, OpKey};
 use crate::documents::automerge::trees::{Datum, Flag, IncrementTally, Serial, TreePair, TreeRef, Writer};
 
-/// A walk over a tree that finds what a snapshot must keep.
+/// What the later changes have seen of the applied ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audience {
+    /// All that one of the viewers has seen, and anything else. A value goes only if all its overwrites are settled.
+    ///
+    /// A snapshot assumes this, because it may be all that a server has: a missing value could not be restored.
+    AtLeast,
+    /// What one or several of the viewers have seen, and nothing else. A value goes if it is live for none of them.
+    Exactly,
+}
+
+/// A walk over a tree that finds what must stay.
 struct Pruning<'a> {
     tree: TreeRef<'a>,
-    is_settled: &'a dyn Fn(Id) -> bool,
+    audience: Audience,
+    viewers: &'a Viewers,
     /// The document was created more than once, and a creation may have replaced another.
     has_several_lives: bool,
     /// By serial, the values and positions that stay in any case.
@@ -27,16 +41,21 @@ struct Pruning<'a> {
 }
 
 /// Returns the operations that rebuild the plain tree, ascending, and all else. `roots` are the top-level maps to keep.
-pub(super) fn prune(trees: &TreePair, roots: &BTreeSet<Id>, is_settled: &dyn Fn(Id) -> bool) -> (Vec<Op>, MergedParts) {
-    let mut plain = Pruning::new(trees.plain(), is_settled);
+pub(super) fn prune(
+    trees: &TreePair,
+    roots: &BTreeSet<Id>,
+    audience: Audience,
+    viewers: &Viewers,
+) -> (Vec<Op>, MergedParts) {
+    let mut plain = Pruning::new(trees.plain(), audience, viewers);
     if trees.plain.datum(Serial::ROOT).is_container() {
-        plain.keep_contents(Serial::ROOT, false);
+        plain.keep_contents(Serial::ROOT, viewers.none());
     }
 
-    let mut merged = Pruning { has_several_lives: roots.len() > 1, ..Pruning::new(trees.merged(), is_settled) };
+    let mut merged = Pruning { has_several_lives: roots.len() > 1, ..Pruning::new(trees.merged(), audience, viewers) };
     let copies = pin_origins(trees, &plain, &mut merged);
     for root in roots.iter().filter_map(|root| trees.pool.serial(*root)) {
-        merged.keep_contents(root, false);
+        merged.keep_contents(root, viewers.none());
     }
 
     let mut parts = MergedParts { copies, ..MergedParts::default() };
@@ -70,7 +89,7 @@ fn pin_origins(trees: &TreePair, plain: &Pruning<'_>, merged: &mut Pruning<'_>) 
     let mut kept = PrunedCopies::default();
     for value in plain.kept_operations() {
         kept.values.extend(copies.get(value).map(|origins| (pool.id(value), pool.ids(origins))));
-        if !plain.tree.removers(value).any(plain.is_settled) {
+        if plain.may_be_shown(value) {
             copies.origins(&value).iter().copied().for_each(&mut pin);
         }
     }
@@ -90,11 +109,12 @@ fn by_id(tree: TreeRef<'_>, serials: impl Iterator<Item = Serial>) -> Vec<(Id, S
 }
 
 impl<'a> Pruning<'a> {
-    fn new(tree: TreeRef<'a>, is_settled: &'a dyn Fn(Id) -> bool) -> Self {
+    fn new(tree: TreeRef<'a>, audience: Audience, viewers: &'a Viewers) -> Self {
         let none = vec![false; tree.pool.next().index()];
         Self {
             tree,
-            is_settled,
+            audience,
+            viewers,
             has_several_lives: false,
             pinned: none.clone(),
             kept: none,
@@ -104,18 +124,19 @@ impl<'a> Pruning<'a> {
 
     /// Keeps what is needed inside a container, at all levels.
     ///
-    /// `is_in_unsettled_removal` says that an unsettled operation has overwritten this container or one around it. All
-    /// contents then stay, because a later change may still see them as conflicts.
-    fn keep_contents(&mut self, container: Serial, is_in_unsettled_removal: bool) {
-        let tree = self.tree;
+    /// `unaware` are the viewers that have not seen an overwrite of this container, or of one around it.
+    fn keep_contents(&mut self, container: Serial, unaware: &ViewerSet) {
+        let Self { tree, viewers, .. } = *self;
         for value in tree.children(container) {
-            let is_unsettled = !tree.removers(value).all(self.is_settled);
-            let is_needed =
-                tree.is_live(value) || is_unsettled || is_in_unsettled_removal || self.pinned[value.index()];
+            let unaware = tree.removers(value).fold(unaware.clone(), |unaware, by| unaware.union(viewers.lacking(by)));
             // A removed value also stays while it holds a concurrent write, which reads list as a conflict.
-            if is_needed || tree.stranded_in(value, &|_| false).is_some() {
+            let is_needed = tree.is_live(value)
+                || self.pinned[value.index()]
+                || self.may_be_named(value, &unaware)
+                || tree.is_stranded(value);
+            if is_needed {
                 self.kept[value.index()] = true;
-                self.keep_contents(value, is_in_unsettled_removal || is_unsettled);
+                self.keep_contents(value, &unaware);
             }
         }
         if let Datum::List(_) = tree.datum(container) {
@@ -123,25 +144,70 @@ impl<'a> Pruning<'a> {
         }
     }
 
+    /// Whether a later change may still see an overwritten value, as live or as a conflict. `unaware` are the viewers
+    /// that have not seen an overwrite of it, or of a container around it.
+    fn may_be_named(&self, value: Serial, unaware: &ViewerSet) -> bool {
+        if unaware.is_empty() {
+            return false;
+        }
+        if self.audience == Audience::AtLeast || self.may_be_shown(value) {
+            return true;
+        }
+
+        // The overwrite that a viewer lacks may have resolved a conflict, which that viewer therefore still lists.
+        let is_known_to_unaware = !unaware.is_subset(self.viewers.lacking(self.tree.id(value)));
+        is_known_to_unaware && self.tree.has(value, Flag::MayStrand)
+    }
+
+    /// Whether a value may be live in the version that a later change builds on.
+    fn may_be_shown(&self, value: Serial) -> bool {
+        let mut removers = self.tree.removers(value);
+        match self.audience {
+            _ if self.tree.is_live(value) => true,
+            Audience::AtLeast => !removers.any(|by| self.viewers.is_settled(by)),
+            Audience::Exactly => self.viewers.is_live_for_any(self.tree.id(value), removers),
+        }
+    }
+
     /// Keeps the needed positions of a list whose values are already pruned.
+    ///
+    /// A concurrent insertion finds its place by skipping the positions with greater ids. An empty position can decide
+    /// where it stops, and then stays too.
     fn keep_positions(&mut self, list: Serial) {
         let tree = self.tree;
-        let is_settled = |position: &Serial| (self.is_settled)(tree.id(*position));
+        let is_settled = |position: &Serial| self.viewers.is_settled(tree.id(*position));
 
-        let mut before: Vec<Id> = Vec::new();
+        let mut kept = Vec::new();
+        let mut lowest_dropped: Option<(Id, Serial)> = None;
         let mut positions = tree.slots(list).peekable();
         while let Some(position) = positions.next() {
-            // A concurrent insertion finds its place by skipping positions with greater ids. An unsettled position and
-            // the one before it can decide where it stops, so they stay even if they are empty.
-            let is_needed =
-                self.has_kept_value(position) || self.pinned[position.index()] || self.is_needed_marker(position, list);
-            if !is_needed && is_settled(&position) && positions.peek().is_none_or(is_settled) {
+            let is_needed = self.has_kept_value(position)
+                || self.pinned[position.index()]
+                || self.is_needed_marker(position, list)
+                || (self.audience == Audience::AtLeast
+                    && !(is_settled(&position) && positions.peek().is_none_or(is_settled)));
+
+            let id = tree.id(position);
+            if !is_needed {
+                lowest_dropped = Some(lowest_dropped.map_or((id, position), |lowest| lowest.min((id, position))));
                 continue;
             }
 
-            // It may have followed one that is dropped. It now follows the nearest earlier one with a lower id, which
-            // keeps the order.
-            let id = tree.id(position);
+            // An insertion stops among the dropped positions exactly if it stops at their lowest. That matters only if
+            // it could skip this one, which it has then not seen.
+            if let Some(lowest) = lowest_dropped.take()
+                && lowest.0 < id
+                && !is_settled(&position)
+            {
+                kept.push(lowest);
+            }
+            kept.push((id, position));
+        }
+
+        // A position may have followed one that is dropped. It now follows the nearest earlier one with a lower id,
+        // which keeps the order.
+        let mut before: Vec<Id> = Vec::new();
+        for (id, position) in kept {
             before.truncate(before.partition_point(|earlier| *earlier < id));
             self.positions.insert(position, before.last().copied());
             before.push(id);
@@ -154,8 +220,13 @@ impl<'a> Pruning<'a> {
 
     /// Whether the position is the destination of a move that a later change can still see as the element's last.
     fn is_needed_marker(&self, position: Serial, list: Serial) -> bool {
-        let later_moves = self.tree.superseded_by(position);
-        if !later_moves.is_empty() && later_moves.iter().copied().all(self.is_settled) {
+        let later_moves = self.tree.superseded_by(position).iter().copied();
+        let is_superseded = match self.audience {
+            _ if later_moves.len() == 0 => false,
+            Audience::AtLeast => later_moves.clone().all(|by| self.viewers.is_settled(by)),
+            Audience::Exactly => !self.viewers.is_live_for_any(self.tree.id(position), later_moves),
+        };
+        if is_superseded {
             return false;
         }
 
@@ -249,15 +320,15 @@ impl<'a> Pruning<'a> {
         // release 0.1.0, and the latest by this one. But a recreation covers nothing: each read asks which increments
         // it has seen.
         if !self.has_several_lives {
-            let settled = || tally.uncovered.values().filter(|by| (self.is_settled)(by.id));
+            let settled = || tally.uncovered.values().filter(|by| self.viewers.is_settled(by.id));
             let latest = [true, false].map(|is_legacy| settled().filter(|by| by.is_legacy == is_legacy).max().copied());
-            tally.uncovered.retain(|_, by| !(self.is_settled)(by.id) || latest.contains(&Some(*by)));
+            tally.uncovered.retain(|_, by| !self.viewers.is_settled(by.id) || latest.contains(&Some(*by)));
         }
 
         // A retried request can increment twice, and reads subtract the duplicate. If the increment that counts went to
         // this same counter, they always will, so subtract it for good.
         let is_final = |attempt: &Id, (_, counted_in): &mut (i64, Vec<Id>)| {
-            (self.is_settled)(*attempt) && counted_in.contains(&counter)
+            self.viewers.is_settled(*attempt) && counted_in.contains(&counter)
         };
         for (_, (amount, _)) in tally.duplicates.extract_if(.., is_final) {
             tally.sum = tally.sum.wrapping_sub(amount);

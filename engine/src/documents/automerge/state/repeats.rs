@@ -1,0 +1,76 @@
+//! Finds the changes that repeat a concurrent one: two attempts of one request, two replays of one late change, and two
+//! moves of one value into the same array.
+//!
+//! Any other change needs only the values that its author saw. A repeat also depends on what the first change has
+//! written, even if that was overwritten long ago: the merge removes the duplicate of a removed element, and a
+//! [correction](crate::documents::automerge::corrections) compares the two. So a pruned state keeps the version after
+//! each of them; see [`frontiers`](super::frontiers).
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::documents::automerge::format::{CORRECTION, Digest, Id, Note, OpRole, Original};
+use crate::documents::automerge::trees::narrow;
+use crate::documents::lineage::KeyHash;
+use crate::identity::ChangeHash;
+
+/// The repeats since the snapshot.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Repeats {
+    /// The first operation and the hash of each change that another could repeat.
+    candidates: Vec<(Id, ChangeHash)>,
+    /// Their indexes in that list, by what a repeat would share with them.
+    by_subject: BTreeSet<(Subject, u32)>,
+    found: BTreeSet<ChangeHash>,
+}
+
+/// What two changes have in common if one repeats the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Subject {
+    Request(KeyHash),
+    /// An identity that the note states for a new element.
+    Element(Digest),
+}
+
+impl Repeats {
+    /// Records a change. `first` is its first operation, and `has_seen` tells whether its author knew an operation.
+    pub(super) fn handle_change(&mut self, hash: ChangeHash, first: Id, note: &Note, has_seen: &impl Fn(Id) -> bool) {
+        let index = narrow(self.candidates.len());
+        let mut is_candidate = false;
+        for subject in subjects(note, first) {
+            for (_, earlier) in self.by_subject.range((subject, 0)..(subject, index)) {
+                let (its_first, its_hash) = self.candidates[*earlier as usize];
+                if !has_seen(its_first) {
+                    self.found.extend([its_hash, hash]);
+                }
+            }
+            self.by_subject.insert((subject, index));
+            is_candidate = true;
+        }
+
+        if is_candidate {
+            self.candidates.push((first, hash));
+        }
+    }
+
+    /// The changes that repeat another, and those that they repeat.
+    pub(super) const fn changes(&self) -> &BTreeSet<ChangeHash> {
+        &self.found
+    }
+
+    /// Estimates the memory in use, in bytes.
+    pub(super) fn weight(&self) -> usize {
+        const SUBJECT_BYTES: usize = 32;
+        size_of_val(&self.candidates[..]) + self.by_subject.len() * SUBJECT_BYTES
+    }
+}
+
+fn subjects(note: &Note, first: Id) -> impl Iterator<Item = Subject> {
+    let of_original = Original::from_note(note, first).map(|original| original.request.hashes());
+    let requests = note.requests().chain(of_original).filter(|(_, edit)| *edit != CORRECTION);
+    let elements = note.roles.iter().filter_map(|(_, role)| {
+        if let OpRole::Identity(identity) = role { Some(Subject::Element(*identity)) } else { None }
+    });
+    requests.map(|(key, _)| Subject::Request(key)).chain(elements)
+}

@@ -345,6 +345,33 @@ fn a_copy_from_before_the_last_start_lacks_only_the_later_writes() {
     }
 }
 
+/// The run on the copy begins with ten writes. Its peers hold those under the numbers of the lost run.
+#[test]
+fn a_start_from_an_older_copy_adds_nothing_to_what_its_peers_lack() {
+    for lost in [0, 4] {
+        let mut cluster = cluster(3);
+        write(&mut cluster, 1, &Scope::Global, 0..10);
+        let older = cluster.nodes[1].disk.clone();
+        write(&mut cluster, 1, &Scope::Global, 10..30);
+        cluster.run(DETECTION_MS);
+        cluster.held = Some(Vec::new());
+        write(&mut cluster, 1, &Scope::Global, 30..30 + lost);
+        cluster.run(8_000);
+        cluster.held = None;
+
+        let expected = if lost == 0 { Vec::new() } else { vec![(1, lost as u64)] };
+        let mut watch = |cluster: &Cluster| {
+            for peer in [0, 2] {
+                assert_eq!(missing(cluster, peer, &Scope::Global), expected);
+                assert_eq!(answers(cluster, peer)[0] == "behind", lost > 0);
+            }
+        };
+        cluster.start_watching(1, older, &mut watch);
+        cluster.run_watching(10_000, &mut watch);
+        assert_eq!(answers(&cluster, 0)[0], if lost == 0 { "complete" } else { "behind" });
+    }
+}
+
 #[test]
 fn an_older_copy_that_writes_and_restarts_in_isolation_does_not_hide_the_lost_writes() {
     for restarts in [1, 7] {

@@ -53,8 +53,9 @@ pub(super) struct Survey<'a> {
 
 impl Gap {
     /// What this node lacks of a run. An uncounted run has no figures.
-    fn of_run(run: &Run, scope: usize) -> Self {
-        let missing = if run.is_uncounted() { 0 } else { run.count_missing(scope) };
+    fn of_run(table: &Table, run: &Run, scope: usize) -> Self {
+        let unproved = if run.is_uncounted() { 0 } else { run.count_missing(scope) };
+        let missing = unproved.saturating_sub(table.count_copied(run, scope));
         let oldest = run.writes[scope].first_lacked().map(|(_, at)| at);
         Self { member: run.statement.node, is_certain: missing > 0, missing, oldest }
     }
@@ -112,7 +113,7 @@ impl<'a> Survey<'a> {
 
     /// What this node lacks of these runs, however recent those writes are.
     pub(super) fn gaps_to<'r>(&self, runs: impl Iterator<Item = &'r Run>, scope: usize) -> Vec<Gap> {
-        let mut gaps: Vec<Gap> = runs.map(|run| Gap::of_run(run, scope)).collect();
+        let mut gaps: Vec<Gap> = runs.map(|run| Gap::of_run(self.table, run, scope)).collect();
         self.discount_unnumbered(&mut gaps, scope);
         gaps
     }
@@ -202,7 +203,7 @@ impl<'a> Survey<'a> {
         }
 
         if run.lacks_due(scope, now) {
-            return Some(Gap::of_run(run, scope));
+            return Some(Gap::of_run(self.table, run, scope));
         }
         if run.is_closed() || self.is_running(run, scope) {
             return None;
@@ -224,7 +225,8 @@ impl<'a> Survey<'a> {
     /// Whether this node may hold all the writes to a scope that are due, and lack only their proof.
     fn may_lack_only_proof(&self, scope: &Scope, now: Instant) -> bool {
         let index = scope_index(scope);
-        let missing: u64 = self.table.lacking_any(index).map(|run| run.count_missing_due(index, now)).sum();
+        let count = |run: &Run| run.count_missing_due(index, now).saturating_sub(self.table.count_copied(run, index));
+        let missing: u64 = self.table.lacking_any(index).map(count).sum();
         if missing <= self.table.unnumbered(index) {
             return true;
         }

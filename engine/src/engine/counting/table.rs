@@ -132,6 +132,26 @@ impl Table {
         u64::try_from(self.unnumbered[scope]).unwrap_or(0)
     }
 
+    /// How many of a run's missing writes to a scope this node probably holds under the numbers of an earlier run.
+    ///
+    /// A run on an older copy of a disk begins with the first writes of the lost run. Only a proof makes them held,
+    /// because the disk may have been replaced before, so that equal numbers name different writes.
+    pub(super) fn count_copied(&self, run: &Run, scope: usize) -> u64 {
+        // A run that has inherited or proved its first numbers is no longer in doubt.
+        let held = &run.writes[scope].held;
+        if held.prefix() > 0 {
+            return 0;
+        }
+
+        let mut copied = 0;
+        for earlier in self.of_member(run.statement.node) {
+            if let Some(shared) = shared_counts(&run.statement, &earlier.statement) {
+                copied = copied.max(shared[scope].min(earlier.writes[scope].held.prefix()));
+            }
+        }
+        held.count_missing(copied)
+    }
+
     pub(super) const fn received(&self) -> [u64; 2] {
         self.received
     }

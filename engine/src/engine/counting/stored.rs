@@ -142,16 +142,9 @@ fn own_run(
 
     let intact = previous.filter(|_| rows.lost_until.is_none());
     if let Some(previous) = intact
-        && let Numbering::Counted { lineage, .. } = previous.numbering
         && previous.zone == own.zone
     {
-        own.numbering = Numbering::Counted { lineage, from: previous.counts.map(|count| count.writes) };
-        own.counts = previous.counts;
-        own.written_at = previous.written_at;
-        // Every copy of a disk descends from its first run.
-        if was_isolated && previous.run != lineage {
-            name_predecessor(&mut own, previous);
-        }
+        continue_run(&mut own, previous, was_isolated);
     }
 
     // Data that no run has counted, such as that of a backup or of an earlier release, is one more write.
@@ -168,22 +161,29 @@ fn own_run(
     run
 }
 
-/// Lets a new run state where its isolated predecessor has started. If that one had an older copy of the data, its
-/// writes may have raised the counts past those of the lost run, which the new run would then seem to continue.
-fn name_predecessor(own: &mut Statement, previous: &Statement) {
-    let Numbering::Counted { lineage, from } = previous.numbering else { return };
-    let counts = previous.counts.map(|count| count.writes);
-    if counts == from {
+/// Lets a new run go on from the counts of the previous one.
+fn continue_run(own: &mut Statement, previous: &Statement, was_isolated: bool) {
+    let Numbering::Counted { lineage, from: started_at } = previous.numbering else { return };
+    let ended_at = previous.counts.map(|count| count.writes);
+    own.counts = previous.counts;
+    own.written_at = previous.written_at;
+
+    // The first run of a disk cannot have had an older copy.
+    let may_hide_lost_run = was_isolated && previous.run != lineage && ended_at != started_at;
+    if !may_hide_lost_run {
+        own.numbering = Numbering::Counted { lineage, from: ended_at };
         return;
     }
 
+    // If the previous run had an older copy of the data, its writes may have raised the counts past those of the lost
+    // run, which the new run would then seem to continue. So the new run states where its predecessor has started.
+    own.numbering = Numbering::Counted { lineage, from: started_at };
     own.predecessors.clone_from(&previous.predecessors);
-    own.predecessors.push(Predecessor { run: previous.run, counts });
+    own.predecessors.push(Predecessor { run: previous.run, counts: ended_at });
     // A peer that has last heard of the dropped run takes its writes for lost. That errs towards a warning.
     if own.predecessors.len() > PREDECESSORS_MAX {
         own.predecessors.remove(0);
     }
-    own.numbering = Numbering::Counted { lineage, from };
 }
 
 /// A store that has lost commits no longer `holds` any write for certain, because it cannot tell which are gone.

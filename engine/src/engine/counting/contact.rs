@@ -1,9 +1,10 @@
 //! Tells whether this node would have heard of new writes.
 //!
-//! An idle cluster sends no counts, so a node takes silence for "nothing new". That holds only while it is in contact,
-//! which means that some member has just been heard. After a start or a longer silence, the node must also learn what
-//! it has missed, which `is_informed` records. It needs the table of a peer that is informed, or else those of all its
-//! neighbours.
+//! An idle cluster sends no counts, so a node takes silence for "nothing new". That is safe only while the node is in
+//! contact: it has received a message from some member in the last few seconds.
+//!
+//! After a start or a longer silence, the node must also learn what it has missed. It is informed once it has received
+//! the table of one informed peer, or the tables of all its neighbours.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +36,7 @@ pub(super) struct Contact {
     origin: Origin,
 }
 
-/// Through whom this node has come to know its cluster.
+/// How this node has learned about its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Origin {
     /// This node is new, and no table has told it yet.
@@ -95,8 +96,8 @@ impl Contact {
         self.last_heard.is_some_and(|heard| now.since(heard) <= self.silence_max)
     }
 
-    /// The longest silence of one member whose link works. Each of so many `peers` is probed once in a round, and the
-    /// rounds differ in their order.
+    /// How long a reachable member can stay silent. This node probes each of its `peers` once in a round, and changes
+    /// the order for each round, so two probes of one member can be two rounds apart.
     pub(super) fn member_silence_max(&self, peers: usize) -> Duration {
         let probes = u32::try_from(2 * peers).unwrap_or(u32::MAX);
         self.silence_max.max(self.probe_interval.saturating_mul(probes))

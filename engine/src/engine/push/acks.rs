@@ -160,7 +160,7 @@ impl PendingAcks {
         self.answer(group_id, replicated, held_by)
     }
 
-    /// Answers the edits whose wait for replicas has timed out. Each answer counts the acknowledgements so far.
+    /// Answers the edits that have timed out. Each answer says how many peers hold the edit so far.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<(EditId, Edited)> {
         let mut answers = Vec::new();
         while let Some((deadline, group_id)) = self.deadlines.first().copied()

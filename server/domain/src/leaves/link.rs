@@ -231,17 +231,8 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
 pub(super) fn decode_extended<T: DeserializeOwned, E: DeserializeOwned>(
     bytes: &[u8],
 ) -> Result<(T, Option<E>), Problem> {
-    let (message, extension, _) = decode_twice_extended::<T, E, ()>(bytes)?;
-    Ok((message, extension))
-}
-
-/// Decodes a message and two extensions. A first one from a later version also hides the second.
-pub(super) fn decode_twice_extended<T: DeserializeOwned, E: DeserializeOwned, F: DeserializeOwned>(
-    bytes: &[u8],
-) -> Result<(T, Option<E>, Option<F>), Problem> {
     let (message, rest) = postcard::take_from_bytes(bytes).map_err(malformed)?;
-    let Ok((first, rest)) = postcard::take_from_bytes(rest) else { return Ok((message, None, None)) };
-    Ok((message, first, postcard::from_bytes(rest).ok().flatten()))
+    Ok((message, postcard::from_bytes(rest).ok().flatten()))
 }
 
 pub(super) fn malformed(error: impl fmt::Display) -> Problem {

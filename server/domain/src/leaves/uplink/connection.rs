@@ -34,7 +34,7 @@ use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
 use crate::accounts::{Coverage, Secret};
-use crate::leaves::link::{Link, MESSAGE_BYTES_MAX, SILENCE_MAX, decode_twice_extended, timed_out};
+use crate::leaves::link::{Link, MESSAGE_BYTES_MAX, SILENCE_MAX, decode_extended, malformed, timed_out};
 use crate::leaves::selection::Selection;
 use crate::leaves::status::Problem;
 use crate::leaves::wire::{
@@ -308,14 +308,17 @@ impl Connection {
 
 /// Receives one message, and returns a denial as an error. This is cancel safe.
 async fn receive(link: &mut Link) -> Result<(FromHub, Option<Addendum>, Option<ServerState>), Ended> {
-    match decode_twice_extended(&link.receive_bytes(MESSAGE_BYTES_MAX).await?)? {
-        (FromHub::Denied { problem, cluster, signs_out }, addendum, _) => {
-            let is_token_lost = matches!(addendum, Some(Addendum::TokenLost));
-            let is_push_lost = matches!(addendum, Some(Addendum::PushLost));
-            Err(Ended { problem, cluster: Some(cluster), signs_out, is_token_lost, is_push_lost })
-        }
-        received => Ok(received),
+    let bytes = link.receive_bytes(MESSAGE_BYTES_MAX).await?;
+    let (message, rest) = postcard::take_from_bytes(&bytes).map_err(malformed)?;
+    // Release 4847fd2 sends no addendum, and a later release may send one that this leaf cannot decode.
+    let (addendum, server_state) = decode_extended(rest).unwrap_or_default();
+
+    if let FromHub::Denied { problem, cluster, signs_out } = message {
+        let is_token_lost = matches!(addendum, Some(Addendum::TokenLost));
+        let is_push_lost = matches!(addendum, Some(Addendum::PushLost));
+        return Err(Ended { problem, cluster: Some(cluster), signs_out, is_token_lost, is_push_lost });
     }
+    Ok((message, addendum, server_state))
 }
 
 /// The documents that a grant allows. A server of release 4847fd2 allows all documents or none.

@@ -107,16 +107,26 @@ fn a_leaf_is_complete_only_while_it_keeps_up() {
         server.client().put(&path(&format!("notes/{key}")), &json!({})).expect(201);
         clock.advance(Duration::from_millis(500));
         assert!(is_complete(&leaf), "after write {key}");
+        assert_eq!(status(&leaf).get("behind_s"), None, "after write {key}");
     }
 
     storage.set_full(true);
     server.client().put(&path("notes/refused"), &json!({})).expect(201);
     clock.advance(Duration::from_secs(4));
     assert!(!is_complete(&leaf));
+    assert_eq!((&status(&leaf)["behind_s"], &status(&leaf)["backlog"]), (&json!(4), &json!(1)));
+    assert_eq!(lag_findings(&leaf), [""; 0]);
+
+    clock.advance(Duration::from_secs(8));
+    assert_eq!(
+        lag_findings(&leaf),
+        ["this leaf is at least 12 s behind its server, with 1 or more documents left to sync"]
+    );
 
     storage.set_full(false);
     clock.advance_until("the leaf is complete again", Duration::from_secs(60), || is_complete(&leaf));
     leaf.client().get(&path("notes/refused")).expect(200);
+    assert_eq!(lag_findings(&leaf), [""; 0]);
 }
 
 #[test]
@@ -134,10 +144,35 @@ fn a_leaf_is_complete_only_while_its_server_is() {
     author[0].client().put(&path("notes/a"), &json!({})).expect(201);
     clock.advance(Duration::from_secs(10));
     assert_eq!((&status(&leaf)["connected"], is_complete(&leaf)), (&json!(true), false));
+    assert!(status(&leaf)["server_incomplete_s"].is_u64());
+    assert_eq!(lag_findings(&leaf), [""; 0]);
+
+    clock.advance(Duration::from_secs(10));
+    let findings = lag_findings(&leaf);
+    assert!(matches!(&findings[..], [only] if only.contains("server has not been complete")), "{findings:?}");
 
     storage.set_full(false);
     clock.advance_until("the leaf is complete again", Duration::from_secs(60), || is_complete(&leaf));
     leaf.client().get(&path("notes/a")).expect(200);
+    assert_eq!(lag_findings(&leaf), [""; 0]);
+}
+
+#[test]
+fn an_offline_leaf_reports_no_lag() {
+    let Office { clock, servers: _servers, proxies, leaf } = Office::start();
+    for proxy in &proxies {
+        proxy.set(Mode::Close);
+    }
+    clock.advance(Duration::from_secs(30));
+
+    assert_eq!(status(&leaf).get("behind_s"), None);
+    assert_eq!(lag_findings(&leaf), [""; 0]);
+}
+
+fn lag_findings(leaf: &Server) -> Vec<String> {
+    let status = leaf.client().get("/api/cluster/status").expect(200).json();
+    let findings = status["findings"].as_array().unwrap().iter().filter(|finding| finding["kind"] == "leaf_lagging");
+    findings.map(|finding| finding["message"].as_str().unwrap().to_owned()).collect()
 }
 
 fn is_complete(leaf: &Server) -> bool {

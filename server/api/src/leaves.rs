@@ -44,6 +44,16 @@ pub struct LeafStatus {
     /// It keeps up while either side keeps writing. Absent until there is such a moment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub confirmed_ms_ago: Option<u64>,
+    /// The leaf is at least this far behind its server. Absent while it is offline, or keeps up within a few seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub behind_s: Option<u64>,
+    /// At least this many documents are left to sync. Absent without `behind_s`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backlog: Option<u64>,
+    /// For how long the leaf's server has said that it may lack writes of its cluster. Absent while the leaf is
+    /// offline, or that server is complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_incomplete_s: Option<u64>,
     /// Whether the leaf has lost or given up its token.
     pub signed_out: bool,
     /// The URL of the cluster server in use.

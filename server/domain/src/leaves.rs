@@ -45,7 +45,7 @@ pub use self::hub::Hub;
 pub(crate) use self::hub::{FeatureRecords, HubParts, record};
 pub use self::roster::{LEAVES, Leaf, LeafSpace, Report};
 pub use self::selection::{MIRRORED, Selection, SelectionError, ZONE};
-pub use self::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Status, Warning};
+pub use self::status::{Login, LoginError, Problem, Progress, RefusedChange, RefusedEdit, Status, Warning};
 pub use self::uplink::{Dial, Origin, Receipt, Uplink, check, hold};
 #[doc(hidden)]
 pub use self::uplink::{Sustained, sustain};

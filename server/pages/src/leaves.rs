@@ -15,6 +15,7 @@ use knot_domain::leaves::{Leaf, RefusedChange};
 use knot_routes::api::error::ApiError;
 use knot_routes::api::leaves::{apply_refused, dismiss_refused, refused_page, resolve_all_refused, status_of, visible};
 use knot_routes::api::state::{Api, Shared};
+use knot_routes::findings;
 
 use super::form::Fields;
 use super::listing::{Column, Listing, SortKey};

@@ -23,6 +23,8 @@ pub use self::members::{name_of, shared_address};
 /// A disk is nearly full if writes have less room than this, or than a part of the live data.
 const ROOM_BYTES_MIN: u64 = 32_000_000;
 const LIVE_BYTES_PER_BYTE_OF_ROOM: u64 = 4;
+/// A leaf's shorter lag needs no attention: a burst of writes or the restart of a server causes one.
+const LEAF_LAG_S_MIN: u64 = 10;
 
 macro_rules! kinds {
     ($($variant:ident $name:literal),+ $(,)?) => {
@@ -44,6 +46,7 @@ kinds![
     RuntimeFailing "runtime_failing",
     LeafOffline "leaf_offline",
     LeafWarning "leaf_warning",
+    LeafLagging "leaf_lagging",
     RefusedChanges "refused_changes",
     Behind "behind",
     MemberMissing "member_missing",
@@ -112,6 +115,13 @@ pub fn of_leaf(leaf: &LeafStatus) -> Vec<Finding> {
 #[must_use]
 pub fn leaf_state(leaf: &LeafStatus) -> String {
     leaf.state.replace('_', " ")
+}
+
+/// Says why a connected leaf may lack writes of its cluster, however briefly.
+#[must_use]
+pub fn leaf_lags(leaf: &LeafStatus) -> Vec<String> {
+    let behind = leaf.behind_s.map(|seconds| describe_backlog(leaf, seconds));
+    behind.into_iter().chain(leaf.server_incomplete_s.map(describe_incomplete_server)).collect()
 }
 
 #[must_use]
@@ -186,10 +196,30 @@ fn check_leaf(leaf: &LeafStatus, found: &mut Findings) {
     for warning in &leaf.warnings {
         found.add(Kind::LeafWarning, &warning.error, &warning.hint);
     }
+    if let Some(seconds @ LEAF_LAG_S_MIN..) = leaf.behind_s {
+        let next = "knot wait --in-sync; if that makes no progress: knot netcheck";
+        found.add(Kind::LeafLagging, describe_backlog(leaf, seconds), next);
+    }
+    if let Some(seconds @ LEAF_LAG_S_MIN..) = leaf.server_incomplete_s {
+        let next = format!("ask an administrator to run `knot status` on {}", leaf.server);
+        found.add(Kind::LeafLagging, describe_incomplete_server(seconds), next);
+    }
     if leaf.refused > 0 {
         let message = format!("changes that the cluster refused: {}", leaf.refused);
         found.add(Kind::RefusedChanges, message, "knot leaf refused");
     }
+}
+
+fn describe_backlog(leaf: &LeafStatus, behind_s: u64) -> String {
+    let lag = format!("this leaf is at least {behind_s} s behind its server");
+    match leaf.backlog {
+        None | Some(0) => lag,
+        Some(documents) => format!("{lag}, with {documents} or more documents left to sync"),
+    }
+}
+
+fn describe_incomplete_server(seconds: u64) -> String {
+    format!("this leaf's server has not been complete for {seconds} s, so both may lack writes")
 }
 
 /// Names the first scope in which the server is behind. If it cannot tell, a member is missing, which is a finding too.

@@ -135,20 +135,21 @@ fn this_leaf(args: &ClientArgs) -> Result<Client, CliError> {
 }
 
 /// Describes a leaf in rows of a label and a value.
-pub(super) fn details(leaf: &LeafStatus) -> [[String; 2]; 5] {
+pub(super) fn details(leaf: &LeafStatus) -> Vec<[String; 2]> {
     let remark = match &leaf.offline_since {
         Some(since) => format!(", no contact since {since}"),
         None if leaf.connected && !leaf.fetched => ", not fetched yet".to_owned(),
         None => String::new(),
     };
-    [
+    let mut rows = vec![
         ("leaf", findings::leaf_state(leaf) + remark.as_str()),
         ("origin", leaf.server.clone()),
         ("user", or_dash(leaf.username.as_deref())),
         ("collections", if leaf.collections.is_empty() { "none".to_owned() } else { leaf.collections.join(", ") }),
         ("changes", format!("{} waiting, {} refused", leaf.waiting, leaf.refused)),
-    ]
-    .map(|(label, value)| [label.to_owned(), printable(&value)])
+    ];
+    rows.extend(findings::leaf_lags(leaf).into_iter().map(|lag| ("lag", lag)));
+    rows.into_iter().map(|(label, value)| [label.to_owned(), printable(&value)]).collect()
 }
 
 async fn status(args: &ClientArgs) -> Result<(), CliError> {

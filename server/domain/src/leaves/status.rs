@@ -10,6 +10,7 @@ use knot_node::transitions::LEAVING;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::accounts::AccountError;
 use crate::accounts::authentication::leaf_tokens::NoAccess;
@@ -48,6 +49,33 @@ pub struct Status {
     pub bytes_sent: u64,
     /// Bytes of protocol messages received from the cluster since the leaf started.
     pub bytes_received: u64,
+}
+
+/// How well a connected leaf keeps up with its cluster.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// The leaf has all of its server's changes up to this time. Until it first catches up, the start of the session.
+    pub(super) current_at: Instant,
+    /// From this time, the leaf counts as behind.
+    pub(super) keeps_up_until: Instant,
+    pub(super) server_incomplete_since: Option<Instant>,
+    /// The documents that are known to differ between the leaf and its server.
+    pub backlog: usize,
+}
+
+impl Progress {
+    /// How far the leaf is behind its server at least. `None` while it keeps up.
+    #[must_use]
+    pub fn behind(&self) -> Option<Duration> {
+        (self.keeps_up_until <= Instant::now()).then(|| self.current_at.elapsed())
+    }
+
+    /// For how long the server has said that it is not complete.
+    #[must_use]
+    pub fn server_incomplete_for(&self) -> Option<Duration> {
+        self.server_incomplete_since.map(|since| since.elapsed())
+    }
 }
 
 /// Why a leaf is offline. Part of the protocol: only append variants.

@@ -49,7 +49,7 @@ use self::store::Store;
 use super::link::timed_out;
 use super::roster::{LeafSpace, Report};
 use super::selection::Selection;
-use super::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Status, Warning};
+use super::status::{Login, LoginError, Problem, Progress, RefusedChange, RefusedEdit, Status, Warning};
 use super::wire::Greeting;
 use crate::accounts::authentication::leaf_logins::LeafLogins;
 use crate::accounts::{AccountError, Refusal, Secret};
@@ -195,6 +195,12 @@ impl Uplink {
     #[doc(hidden)]
     pub fn confirmed_ago(&self) -> Option<Duration> {
         self.store.monitor.observed().confirmed_at.map(|at| at.elapsed())
+    }
+
+    /// How well the leaf keeps up with its cluster. `None` while it is offline.
+    #[doc(hidden)]
+    pub fn progress(&self) -> Option<Progress> {
+        self.store.monitor.observed().progress
     }
 
     /// Whether every selected collection can be read and written.

@@ -76,6 +76,10 @@ pub fn describe(api: &Api, uplink: &Uplink, collections: &Selection, status: Sta
         uplink.warnings().into_iter().map(|warning| problem(warning.code(), warning.to_string(), warning.remedy()));
     let mut problems = offline.into_iter().chain(warnings);
 
+    let progress = uplink.progress();
+    let behind = progress.and_then(|progress| Some((progress.behind()?, progress.backlog)));
+    let server_incomplete_for = progress.and_then(|progress| progress.server_incomplete_for());
+
     build!(LeafStatus {
         state: state_name(&status).to_owned(),
         connected: status.online,
@@ -83,6 +87,9 @@ pub fn describe(api: &Api, uplink: &Uplink, collections: &Selection, status: Sta
         fetched: uplink.has_fetched(),
         agreed_ms_ago: Some(uplink.agreed_ago().and_then(|ago| ago.as_millis().try_into().ok())),
         confirmed_ms_ago: uplink.confirmed_ago().and_then(|ago| ago.as_millis().try_into().ok()),
+        behind_s: behind.map(|(lag, _)| lag.as_secs()),
+        backlog: behind.map(|(_, backlog)| backlog as u64),
+        server_incomplete_s: server_incomplete_for.map(|time| time.as_secs()),
         signed_out: status.signed_out,
         server: status.server,
         servers: status.servers,

@@ -150,6 +150,10 @@ impl<'a> Backlog<'a> {
         self.queue.iter().chain(&self.deferred)
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.queued.len() + self.deferred.difference(&self.queued).count()
+    }
+
     pub(super) fn contains(&self, id: &DocumentId) -> bool {
         self.queued.contains(id) || self.deferred.contains(id)
     }

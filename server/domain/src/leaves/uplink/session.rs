@@ -9,7 +9,7 @@
 //! | compare | finds all other differences, by comparing sums over *buckets*, which are ranges of name hashes |
 //! | [`Backlog`] | pulls and pushes one batch of documents |
 //! | [`Checkpoint`] | finds a moment whose writes both sides have exchanged |
-//! | [`Lag`] | tells the engine whether the leaf keeps up with a complete server |
+//! | [`Lag`] | tells the engine and the status whether the leaf keeps up with a complete server |
 //! | ping | tests the link, and lets the hub announce more: it announces only once after each request |
 //!
 //! The leaf is *in doubt* from a sign that the cluster was restored from a backup until its next complete sync. A *run*
@@ -90,8 +90,6 @@ pub(super) struct UplinkSession<'a> {
     backlog: Backlog<'a>,
     checkpoint: Checkpoint,
     lag: Lag,
-    /// Until when the engine takes the leaf for complete.
-    complete_until: Option<Instant>,
     edits: broadcast::Receiver<Summary>,
     /// Local updates to check for unsent changes. `None` checks all documents.
     edited: Option<Vec<DocumentId>>,
@@ -121,8 +119,7 @@ impl<'a> UplinkSession<'a> {
             resend: Resend::default(),
             backlog: Backlog::new(store, node, selection.clone()),
             checkpoint: Checkpoint::default(),
-            lag: Lag::default(),
-            complete_until: None,
+            lag: Lag::new(Instant::now()),
             selection,
             has_compared: false,
             edits: store.handle().subscribe(),
@@ -212,9 +209,9 @@ impl<'a> UplinkSession<'a> {
 
         if self.connection.must_compare || !self.connection.changed.is_empty() {
             self.lag.handle_announcement(Instant::now());
-            self.publish_lag().await?;
         }
         self.queue_changed().await?;
+        self.lag.publish(self.store, self.backlog.len()).await?;
         if let Some(at) = self.connection.announced_until
             && self.knows_all_differences()
         {
@@ -245,7 +242,7 @@ impl<'a> UplinkSession<'a> {
         if !is_busy && self.backlog.retry_at.is_none() {
             self.lag.handle_idle();
         }
-        self.publish_lag().await?;
+        self.lag.publish(self.store, self.backlog.len()).await?;
 
         if !is_busy && !self.has_synced {
             self.has_synced = true;
@@ -292,20 +289,6 @@ impl<'a> UplinkSession<'a> {
             self.ping(&Request::Ping).await?;
         }
         Ok(proves_all_announced.then_some(now))
-    }
-
-    /// Tells the engine until when the leaf is complete. That time also passes during a transfer that takes long.
-    async fn publish_lag(&mut self) -> Result<(), Stopped> {
-        let until = self.lag.complete_until();
-        if std::mem::replace(&mut self.complete_until, until) == until {
-            return Ok(());
-        }
-
-        let note = move |engine: &mut ServerEngine, now: knot_engine::Instant| {
-            let left = until.and_then(|until| until.checked_duration_since(Instant::now()));
-            engine.note_complete_until(left.map(|left| now + left));
-        };
-        self.store.handle().look(note).await
     }
 
     /// Updates the status and the warnings at the end of a step.
@@ -552,7 +535,7 @@ impl<'a> UplinkSession<'a> {
         let interval = if self.connection.link.has_progress { PING_INTERVAL } else { HEARTBEAT };
         self.leaves = leaves;
         self.ping_at = Instant::now() + interval;
-        self.lag.handle_pong(self.connection.is_server_complete, sent_at + interval);
+        self.lag.handle_pong(self.connection.is_server_complete, sent_at + interval, Instant::now());
 
         if let Some(servers) = servers {
             self.store.monitor.update(|status| status.servers.clone_from(&servers));

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::saved::SavedState;
-use crate::leaves::status::{Status, Warning};
+use crate::leaves::status::{Progress, Status, Warning};
 
 const COUNT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -23,6 +23,8 @@ pub(crate) struct Observed {
     /// The latest time of which both sides are known to have received all writes. Unlike `agreed_at`, it also advances
     /// while one side keeps writing.
     pub(crate) confirmed_at: Option<Instant>,
+    /// What the current session has last published. `None` while offline.
+    pub(crate) progress: Option<Progress>,
     /// The cluster has withdrawn the leaf's access, and has not accepted the leaf since. Unlike the stored sign-out,
     /// this needs no room on the disk.
     pub(crate) is_withdrawn: bool,
@@ -125,6 +127,7 @@ impl Monitor {
 
             // Only a connected server can tell whether another leaf runs on a copy of this data folder.
             self.set_warning(Warning::Copied, false);
+            self.observed().progress = None;
             self.update(|status| {
                 status.online = false;
                 status.synced = false;

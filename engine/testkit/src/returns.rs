@@ -28,7 +28,7 @@ const HISTORIES_PER_SEED: usize = 60;
 /// The comparison knows every difference that the manual allows only up to this length.
 const EDITS: usize = 3;
 /// Enough changes for a trim to reach past the edits of a history.
-const PADDING: usize = 40;
+pub const PADDING: usize = 40;
 
 /// Which edits the two servers exchange while they are away, and the order in which they replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,7 +174,7 @@ fn send(cluster: &mut Cluster, history: &History, id: &DocumentId, steps: Range<
 }
 
 /// Adds changes to each document that exists, and waits for trims, expiries and purges.
-fn pad(cluster: &mut Cluster, ids: &[DocumentId], changes: usize) {
+pub fn pad(cluster: &mut Cluster, ids: &[DocumentId], changes: usize) {
     for id in ids {
         if cluster.read(CLUSTER, id).is_ok() {
             cluster.count_to(CLUSTER, id, u32::try_from(changes).unwrap());
@@ -188,7 +188,8 @@ fn pad(cluster: &mut Cluster, ids: &[DocumentId], changes: usize) {
     assert!(changes < PADDING || ids.iter().all(is_dropped));
 }
 
-fn let_servers_meet(cluster: &mut Cluster, ids: &[DocumentId]) {
+/// Lets the two servers that are away merge their edits.
+pub fn let_servers_meet(cluster: &mut Cluster, ids: &[DocumentId]) {
     let have_merged =
         |cluster: &Cluster| ids.iter().all(|id| cluster.nodes[1].engine.heads(id) == cluster.nodes[2].engine.heads(id));
 

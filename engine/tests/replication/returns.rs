@@ -2,6 +2,7 @@
 
 pub(super) mod bases;
 mod duplicates;
+mod places;
 
 use knot_testkit::draw::Draw;
 use knot_testkit::returns::{CLUSTER, HISTORIES_PER_CLUSTER, History, Return, Verb, breaches};

@@ -211,17 +211,56 @@ fn edits_of_a_removed_element_leave_one_conflict_with_all_of_them() {
     }
 }
 
-/// Inserts, replaces or moves a random element of a client's copy, and returns that edit.
+#[test]
+fn the_conflict_of_a_removed_element_shows_no_write_of_its_remover() {
+    let patch =
+        |op: &str, path: &str, value: Value| json!([{"op": op, "path": format!("/list/0{path}"), "value": value}]);
+    // Bob's first edit, and Ann's. Bob then removes the element.
+    let clashes = [
+        (patch("replace", "/title", json!("")), patch("replace", "/title", json!("ann"))),
+        (patch("replace", "/inner/x", json!("")), patch("replace", "/inner/x", json!("ann"))),
+        (patch("replace", "/inner", json!({})), patch("replace", "/inner/x", json!("ann"))),
+        (patch("remove", "/inner", json!(null)), patch("replace", "/inner/x", json!("ann"))),
+        (patch("replace", "/tags/0", json!("")), patch("replace", "/tags/0", json!("ann"))),
+        (patch("remove", "/tags/0", json!(null)), patch("replace", "/tags/0/x", json!("ann"))),
+    ];
+
+    let mut cluster = Cluster::keeping(1, DAY);
+    let start = json!({"list": [{"title": "old", "inner": {"x": "old"}, "tags": [{"x": "old"}]}]});
+    for (number, (first, anns)) in clashes.into_iter().enumerate() {
+        let [before, between, after] = [0, 1, 2].map(|arrival| {
+            let id = named(&format!("{number}.{arrival}"));
+            let mut bases = [cluster.edit(0, &id, Edit::Put(start.clone())).unwrap().etag; 2];
+            let mut edits = vec![(0, first.clone()), (0, patch("remove", "", json!(null)))];
+            edits.insert(arrival, (1, anns.clone()));
+            for (key, (client, edit)) in edits.into_iter().enumerate() {
+                let request = EditRequest::new(id.clone(), Edit::JsonPatch(edit));
+                bases[client] = write(&mut cluster, 0, request, bases[client], &key.to_string()).unwrap();
+            }
+            cluster.contested(0, &id)
+        });
+        assert!(matches!(&after[..], [Value::Null, element] if element.to_string().contains("ann")), "{after:?}");
+        assert_eq!([&before, &between], [&after; 2], "{first} and {anns}");
+    }
+}
+
+/// Inserts, replaces, moves or removes a random element of a client's copy, and returns that edit.
 fn edit_list(list: &mut Vec<Value>, mark: &str, draw: &mut Draw) -> Edit {
-    let [from, to] = [(); 2].map(|()| draw.index(list.len()));
-    let op = *draw.pick(&["add", "replace", "move"]);
+    Edit::JsonPatch(json!([list_operation(list, mark, &["add", "replace", "move", "remove"], draw)]))
+}
+
+/// Applies one of these operations of a JSON Patch to a random place of a list, and returns it.
+pub(super) fn list_operation(list: &mut Vec<Value>, mark: &str, ops: &[&str], draw: &mut Draw) -> Value {
+    let op = if list.len() < 2 { "add" } else { *draw.pick(ops) };
+    let [from, to] = [(); 2].map(|()| draw.index(list.len() + usize::from(op == "add")));
     match op {
         "add" => list.insert(to, mark.into()),
         "replace" => list[to] = mark.into(),
+        "remove" => drop(list.remove(to)),
         _ => {
             let moved = list.remove(from);
             list.insert(to, moved);
         }
     }
-    Edit::JsonPatch(json!([{"op": op, "from": format!("/list/{from}"), "path": format!("/list/{to}"), "value": mark}]))
+    json!({"op": op, "from": format!("/list/{from}"), "path": format!("/list/{to}"), "value": mark})
 }

@@ -90,7 +90,8 @@ fn draft_correction(state: &mut DocumentState, may_remove: impl Fn(Id) -> bool) 
         // The rival of a container has all its contents.
         let is_in_rival = tree.ancestors(value).any(|around| found.get(&around) == Some(&Leftover::Conflict));
         if leftover == Leftover::Conflict && !is_in_rival {
-            draft.keep_as_rival(&[value]);
+            // Concurrent corrections must write equal rivals in every release, so each keeps all that the value holds.
+            draft.keep_as_rival(&[value], &mut |_| true);
         }
     }
     for element in misplaced {

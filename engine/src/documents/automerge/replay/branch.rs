@@ -157,7 +157,7 @@ impl ClientVersion {
 
         let Self { mut document, log, seen_attempts, mut duplicates, mut unsearched, .. } = self;
         let log = match log {
-            Some(log) => log.with_last_change_of(&document),
+            Some(log) => log.with_last_changes_of(&document, 1),
             None => OldLog::new(&document, &is_of_branch),
         };
         let log = log.expect("the changes have just been applied");

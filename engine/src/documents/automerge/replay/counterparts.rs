@@ -66,6 +66,17 @@ pub(super) struct Counterparts<'a> {
     corrected_moves: Vec<ReplayLink>,
 }
 
+/// The present position that stands for an old one.
+#[derive(Clone, Copy)]
+pub(super) enum Counterpart {
+    /// It is the old position itself, or its only replay. It follows the counterparts of all earlier positions.
+    InOrder(Serial),
+    /// There is such a position, but this one shows the element. It is that or an earlier duplicate.
+    Duplicated(Serial),
+    /// A retry, a correction or another request has decided where the element is.
+    Anywhere(Serial),
+}
+
 /// What only a pass over a present list can find.
 #[derive(Default)]
 struct ListIndex {
@@ -269,26 +280,42 @@ impl<'a> Counterparts<'a> {
     }
 
     /// The counterpart of an insertion or marker, if a new position can follow it.
-    pub(super) fn position(&mut self, position: Serial) -> Option<Serial> {
+    pub(super) fn position(&mut self, position: Serial) -> Option<Counterpart> {
         if let Some(corrected) = self.corrected_place(position) {
-            return Some(corrected);
+            return Some(Counterpart::Anywhere(corrected));
         }
 
         let old = self.old.tree();
-        if old.marker(position).is_none() {
-            // A removed element that has left a conflict counts, because a later edit can bring it back in that place.
-            let insertions = self.live_slots(position);
-            return self.first_in_array(old.container(position), &insertions).or_else(|| self.disputed_slot(position));
+        let is_marker = old.marker(position).is_some();
+        let candidates = if is_marker { self.markers(position) } else { self.live_slots(position) };
+        if let Some(shown) = self.first_in_array(old.container(position), &candidates) {
+            return Some(self.among_duplicates(position, &candidates, shown));
         }
 
-        let (_, mut markers) = self.moved_element(position);
-        let trace = self.trace_of(position);
-        markers.retain(|marker| {
-            let id = self.tree().id(*marker);
+        // A removed element that has left a conflict counts, because a later edit can bring it back in that place.
+        let substitute = if is_marker { self.restored_place(position) } else { self.disputed_slot(position) };
+        substitute.map(Counterpart::Anywhere)
+    }
+
+    /// The counterparts of an old marker that no move has superseded.
+    pub(super) fn markers(&mut self, marker: Serial) -> Serials {
+        let (_, mut markers) = self.moved_element(marker);
+        let trace = self.trace_of(marker);
+        markers.retain(|candidate| {
+            let id = self.tree().id(*candidate);
             let is_replay = trace.is_some_and(|trace| trace.links_to(id) || trace.has_unlinked_values);
-            id == old.id(position) || is_replay || self.is_by_seen_attempt(*marker)
+            id == self.old.tree().id(marker) || is_replay || self.is_by_seen_attempt(*candidate)
         });
-        self.first_in_array(old.container(position), &markers)
+        markers
+    }
+
+    /// Of several present positions, the one that comes last in the array.
+    pub(super) fn last_in_array(&mut self, old_list: Serial, positions: &[Serial]) -> Option<Serial> {
+        if positions.len() <= 1 {
+            return positions.first().copied();
+        }
+        let order = self.order(old_list);
+        positions.iter().copied().max_by_key(|position| order.get(position))
     }
 
     /// The live insertion that must take the new value of an old element, so that the element keeps its place.
@@ -416,18 +443,44 @@ impl<'a> Counterparts<'a> {
         self.corrected_moves.iter().any(|link| link.contains(id)).then_some(shown)
     }
 
+    /// Chooses among the present positions of an old one, of which `shown` is the first.
+    fn among_duplicates(&self, position: Serial, candidates: &[Serial], shown: Serial) -> Counterpart {
+        let old = self.old.tree();
+        let tree = self.tree();
+        let is_own = |id: Id| id == old.id(position) || self.trace_of(position).is_some_and(|trace| trace.links_to(id));
+        let Some(&own) = candidates.iter().find(|candidate| is_own(tree.id(**candidate))) else {
+            return Counterpart::Anywhere(shown);
+        };
+
+        // If the old log has the first duplicate too, that has a counterpart of its own.
+        let has_shown = old.pool.serial(tree.id(shown)).and_then(|operation| old.position_of(operation)).is_some();
+        if candidates.len() == 1 || has_shown { Counterpart::InOrder(own) } else { Counterpart::Duplicated(shown) }
+    }
+
+    /// If the cluster has removed a moved element and a replay has brought it back, its insertion stands for the marker.
+    fn restored_place(&mut self, marker: Serial) -> Option<Serial> {
+        let (insertions, markers) = self.moved_element(marker);
+        if !markers.is_empty() {
+            return None;
+        }
+        self.first_in_array(self.old.tree().container(marker), &insertions)
+    }
+
     /// Of several present positions of one element, the one that shows it; see [`Layout`].
     fn first_in_array(&mut self, old_list: Serial, positions: &[Serial]) -> Option<Serial> {
         if positions.len() <= 1 {
             return positions.first().copied();
         }
+        let order = self.order(old_list);
+        positions.iter().copied().min_by_key(|position| order.get(position))
+    }
 
+    fn order(&mut self, old_list: Serial) -> &BTreeMap<Serial, usize> {
         let tree = self.tree();
         let mut lists = self.containers(old_list);
         lists.sort_by_key(|list| Reverse(tree.id(*list)));
         let numbered = || Layout::all_positions(tree, &lists).into_iter().zip(0..).collect();
-        let order = self.orders.entry(old_list).or_insert_with(numbered);
-        positions.iter().copied().min_by_key(|position| order.get(position))
+        self.orders.entry(old_list).or_insert_with(numbered)
     }
 
     fn group_of(&mut self, value: Serial) -> Serials {

@@ -33,6 +33,7 @@ pub(crate) struct OldLog {
     /// replay has to bring such an element back, it uses an identity that no other request has.
     private: BTreeSet<(Serial, Serial)>,
     duplicates: BTreeMap<Serial, Vec<Serial>>,
+    is_linear: bool,
     /// How many removed values of each shape a list has, once a replay has asked.
     removed_shapes: Mutex<BTreeMap<Serial, BTreeMap<Digest, usize>>>,
 }
@@ -77,18 +78,7 @@ impl OldLog {
     pub(crate) fn new(document: &AutomergeDocument, is_late: &dyn Fn(&ChangeHeader) -> bool) -> Option<Self> {
         let source = document.built.source();
         let (_, state) = source.restarted().ok()?;
-        let mut log = Self {
-            state,
-            changes: Vec::new(),
-            by_operation: ByOperation::default(),
-            lives: BTreeMap::new(),
-            private: BTreeSet::new(),
-            duplicates: BTreeMap::new(),
-            removed_shapes: Mutex::default(),
-        };
-        for stamp in log.state.history.head_stamps() {
-            log.add_lives(&stamp);
-        }
+        let mut log = Self::from_state(state);
 
         // A delete cannot name its editor, so an empty change before it does.
         let mut announced: BTreeMap<Author, Editor> = BTreeMap::new();
@@ -112,11 +102,31 @@ impl OldLog {
         Some(log)
     }
 
-    /// Adds one more late change, which names no editor. The log must have all the document's other changes.
-    pub(super) fn with_last_change_of(mut self, document: &AutomergeDocument) -> Option<Self> {
-        let held = document.built.source().changes().last()?;
-        let (stamp, journal) = self.apply(held)?;
-        self.changes.push(LateChange::new(held, stamp, journal, self.tree())?);
+    /// A log without late changes, which begins at this state.
+    pub(super) fn from_state(state: DocumentState) -> Self {
+        let mut log = Self {
+            state,
+            changes: Vec::new(),
+            by_operation: ByOperation::default(),
+            lives: BTreeMap::new(),
+            private: BTreeSet::new(),
+            duplicates: BTreeMap::new(),
+            is_linear: true,
+            removed_shapes: Mutex::default(),
+        };
+        for stamp in log.state.history.head_stamps() {
+            log.add_lives(&stamp);
+        }
+        log
+    }
+
+    /// Adds the document's last changes as late ones, which name no editor. The log must have all its other changes.
+    pub(super) fn with_last_changes_of(mut self, document: &AutomergeDocument, count: usize) -> Option<Self> {
+        let changes = document.built.source().changes();
+        for held in &changes[changes.len().checked_sub(count)?..] {
+            let (stamp, journal) = self.apply(held)?;
+            self.changes.push(LateChange::new(held, stamp, journal, self.tree())?);
+        }
 
         self.index_changes();
         Some(self)
@@ -132,6 +142,11 @@ impl OldLog {
 
     pub(super) fn changes(&self) -> &[LateChange] {
         &self.changes
+    }
+
+    /// Whether each change has seen all changes before it.
+    pub(super) const fn is_linear(&self) -> bool {
+        self.is_linear
     }
 
     /// The late change that has added a value or position.
@@ -256,6 +271,7 @@ impl OldLog {
 
         let stamp = Arc::clone(self.state.history.stamp(&held.header.hash)?);
         self.add_lives(&stamp);
+        self.is_linear &= stamp.clock.has_no_exceptions();
         Some((stamp, self.state.trees.merged.end_journal()))
     }
 

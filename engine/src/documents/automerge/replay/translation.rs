@@ -13,6 +13,7 @@ use super::attempts::OtherAttempts;
 use super::counterparts::Counterparts;
 use super::old_log::LateChange;
 use super::permit::Permit;
+use super::placement::{Anchor, Placement};
 use super::retried_puts::RetriedPuts;
 use super::unseen_duplicates::KnownDuplicates;
 use super::unseen_writes::UnseenWrites;
@@ -34,12 +35,20 @@ pub(super) struct Translation<'a> {
     yields: bool,
     /// The new id of each container that this change creates.
     containers: BTreeMap<Serial, Id>,
-    /// The list and the id of each position that this change has placed.
-    positions: BTreeMap<Serial, (Id, Id)>,
+    placement: Placement<'a>,
     /// The old values that this change writes as rivals.
     as_rivals: BTreeSet<Serial>,
     /// See [`Translation::with_previous`].
     previous: Option<&'a DocumentState>,
+}
+
+/// Where a rival of an old field or element goes.
+struct RivalPlace {
+    target: Target,
+    /// What the rival follows, if it needs a position of its own.
+    anchor: Option<Anchor>,
+    /// The present slots that can hold such rivals.
+    slots: Serials,
 }
 
 impl<'a> Translation<'a> {
@@ -58,7 +67,7 @@ impl<'a> Translation<'a> {
             found,
             yields: permit.yields,
             containers: BTreeMap::new(),
-            positions: BTreeMap::new(),
+            placement: Placement::new(change),
             as_rivals: BTreeSet::new(),
             previous: None,
         }
@@ -122,7 +131,7 @@ impl<'a> Translation<'a> {
         let roots = present.roots.lives.iter().filter_map(|life| self.present.pool.serial(life.root));
         let fields = roots.flat_map(|root| self.present.tree.children(root));
         for value in fields.filter(|value| search.finds_at(*value)).collect::<Vec<_>>() {
-            self.draft.keep_as_rival(&[value]);
+            self.draft.keep_as_rival(&[value], &mut |inner| search.finds_at(inner));
         }
     }
 
@@ -142,7 +151,7 @@ impl<'a> Translation<'a> {
             // A counterpart that is a conflict already can simply stay one.
             sometimes!("late removal strands a write");
             counterparts.retain(|counterpart| self.present.is_live(*counterpart));
-            self.draft.keep_as_rival(&counterparts);
+            self.draft.keep_as_rival(&counterparts, &mut |inner| search.finds_at(inner));
         }
         for counterpart in counterparts {
             self.draft.overwrite(counterpart);
@@ -245,10 +254,9 @@ impl<'a> Translation<'a> {
 
     /// Inserts a value where the old list has `position`.
     fn write_element(&mut self, value: Serial, position: Serial, list: Id) -> Id {
-        let target = self.after_predecessor(position, list);
-        let container = target.container;
-        let id = self.write(value, target);
-        self.positions.insert(position, (container, id));
+        let anchor = self.placement.anchor(position, list, &mut self.found);
+        let id = self.write(value, anchor.target());
+        self.placement.record(position, anchor, id);
 
         // The first elements of a list derive their identities from their order.
         if !self.is_own(self.old.container(value)) && !self.old.is_written_as_rival(value) {
@@ -288,16 +296,18 @@ impl<'a> Translation<'a> {
         let Some(list) = self.destination(self.old.container(marker)) else {
             return self.renew_rival_around(self.old.container(marker));
         };
-        let (insertions, markers) = self.found.moved_element(marker);
+        let (insertions, mut markers) = self.found.moved_element(marker);
         if insertions.is_empty() {
             return;
         }
 
         sometimes!("late move replayed");
-        let to = self.after_predecessor(marker, list);
-        let container = to.container;
-        let id = self.draft.move_element(&insertions, &markers, to);
-        self.positions.insert(marker, (container, id));
+        let concurrent = self.placement.concurrent_moves(marker, &mut self.found);
+        markers.retain(|superseded| !concurrent.contains(superseded));
+
+        let anchor = self.placement.anchor(marker, list, &mut self.found);
+        let id = self.draft.move_element(&insertions, &markers, anchor.target());
+        self.placement.record(marker, anchor, id);
     }
 
     fn increment(&mut self, counter: Serial, by: i64) {
@@ -355,7 +365,7 @@ impl<'a> Translation<'a> {
         sometimes!("late write stranded");
         self.remove_previous_rival(removed);
         let slot = old.slot_of(removed);
-        let (mut target, slots) = self.place_of_rival(slot);
+        let RivalPlace { mut target, mut anchor, slots } = self.place_of_rival(slot);
         let mut listed: Vec<Serial> = self.present.stranded_values(&slots).collect();
         listed.retain(|value| !self.draft.overwrites(*value));
         for value in self.found.old.state().view_reader().as_conflict(&[removed]) {
@@ -366,9 +376,11 @@ impl<'a> Translation<'a> {
 
             // With its identity, the conflict stays at the element if another late edit brings that back.
             let id = self.draft.put_rival_value(target.clone(), &value);
-            if matches!(target.key, OpKey::After(_)) && !self.change.keeps_receipt {
+            if !self.change.keeps_receipt
+                && let Some(anchor) = anchor.take()
+            {
                 self.draft.identify(id, old.identity(slot));
-                self.positions.insert(slot, (target.container, id));
+                self.placement.record(slot, anchor, id);
                 target.key = OpKey::Element(id);
             }
         }
@@ -400,7 +412,7 @@ impl<'a> Translation<'a> {
         let Some(earlier) = previous.trees.merged().find(self.old.id(removed)) else { return false };
         let outdated = previous.view_reader().as_conflict(&[earlier]);
 
-        let (_, slots) = self.place_of_rival(self.old.slot_of(removed));
+        let slots = self.place_of_rival(self.old.slot_of(removed)).slots;
         let mut rivals: Vec<Serial> = self.present.stranded_values(&slots).collect();
         rivals.retain(|rival| {
             let shown = Shown::new(self.present, &[*rival]);
@@ -413,8 +425,7 @@ impl<'a> Translation<'a> {
         !rivals.is_empty()
     }
 
-    /// Where a rival of an old field or element goes, and the present slots that can hold such rivals.
-    fn place_of_rival(&mut self, slot: Serial) -> (Target, Serials) {
+    fn place_of_rival(&mut self, slot: Serial) -> RivalPlace {
         let parent = self.old.container(slot);
         let mut containers = self.found.containers(parent);
         if containers.is_empty() {
@@ -425,56 +436,26 @@ impl<'a> Translation<'a> {
 
         if !self.old.is_position(slot) {
             let name = self.old.name(slot);
-            return (Target::field(container, &name.into()), self.present.fields(&containers, name));
+            let slots = self.present.fields(&containers, name);
+            return RivalPlace { target: Target::field(container, &name.into()), anchor: None, slots };
         }
         if let Some(target) = self.element(slot) {
-            return (target, self.found.slots(slot));
+            return RivalPlace { target, anchor: None, slots: self.found.slots(slot) };
         }
         let positions = containers.iter().flat_map(|list| self.present.tree.slots(*list));
         let removed = positions.filter(|position| !self.present.has_live_value(*position));
-        let removed = removed.collect();
-        (self.after_predecessor(slot, container), removed)
+        let anchor = self.placement.anchor(slot, container, &mut self.found);
+        RivalPlace { target: anchor.target(), anchor: Some(anchor), slots: removed.collect() }
     }
 
     /// The target that sets an old element, unless that is removed and has left no conflict.
     fn element(&mut self, slot: Serial) -> Option<Target> {
-        if let Some(&(container, id)) = self.positions.get(&slot) {
-            return Some(Target { container, key: OpKey::Element(id) });
+        if let Some(target) = self.placement.element(slot) {
+            return Some(target);
         }
 
         let kept = self.found.shown_slot(slot).or_else(|| self.found.disputed_slot(slot));
         kept.map(|slot| self.present.target(slot))
-    }
-
-    /// The target after the nearest predecessor of an old position that still exists.
-    fn after_predecessor(&mut self, position: Serial, list: Id) -> Target {
-        // A position that this change has created names its left neighbour. An older position may have got a new
-        // neighbour since, which only a search finds.
-        let mut nearest = None;
-        let named = self.old.follows(position);
-        if self.is_own(position) {
-            nearest = named.and_then(|named| self.placed(named));
-        }
-
-        if nearest.is_none() && (named.is_some() || !self.is_own(position)) {
-            sometimes!("predecessor removed");
-            let slots = self.old.slots(self.old.container(position));
-            let before: Vec<Serial> = slots.take_while(|other| *other != position).collect();
-            nearest = before.into_iter().rev().find_map(|other| self.placed(other));
-        }
-
-        match nearest {
-            Some((container, id)) => Target { container, key: OpKey::After(Some(id)) },
-            None => Target { container: list, key: OpKey::After(None) },
-        }
-    }
-
-    /// The list and the id of an old position's counterpart.
-    fn placed(&mut self, position: Serial) -> Option<(Id, Id)> {
-        self.positions.get(&position).copied().or_else(|| {
-            let counterpart = self.found.position(position)?;
-            Some((self.present.id(self.present.container(counterpart)), self.present.id(counterpart)))
-        })
     }
 
     /// The container that takes the new contents of an old one. `None` if that is removed.

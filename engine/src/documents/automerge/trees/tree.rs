@@ -491,6 +491,11 @@ impl Tree {
         self.has_live_value(position).then(index)
     }
 
+    /// The positions before this one in its list, the nearest first.
+    pub(crate) fn positions_before(&self, position: Serial) -> impl Iterator<Item = Serial> {
+        self.members(self.container(position)).before(self.extras(position).block, position)
+    }
+
     /// Whether a list is known to have the same live positions in another tree. It compares 64 at a time.
     pub(crate) fn has_same_positions(&self, list: Serial, other: &Self) -> bool {
         self.members(list) == other.members(list)

@@ -128,10 +128,10 @@ impl<'a> Draft<'a> {
     }
 
     /// Writes values that read as one again as a rival, so that they remain a conflict after this change has removed
-    /// them.
-    pub(crate) fn keep_as_rival(&mut self, group: &[Serial]) {
+    /// them. `has_unseen_write` tells whether a value inside them is or holds a write that the removal has not seen.
+    pub(crate) fn keep_as_rival(&mut self, group: &[Serial], has_unseen_write: &mut dyn FnMut(Serial) -> bool) {
         let Some(first) = group.first() else { return };
-        for value in self.state.view_reader().as_conflict(group) {
+        for value in self.state.view_reader().as_conflict_of_removal(group, has_unseen_write) {
             self.put_rival_value(self.target_of(*first), &value);
         }
     }

@@ -4,21 +4,34 @@
 
 use serde_json::{Map, Value};
 
-use super::{Content, Item, Object, Rival, ViewReader};
+use super::{Content, Element, ElementOrigin, Item, Object, Piece, Rival, ViewReader};
 use crate::documents::automerge::read::groups::are_interchangeable;
 use crate::documents::automerge::trees::{Flag, Serial, TreeRef};
 use crate::documents::json::pointer_push;
 use crate::documents::{Conflict, ConflictValue};
 
-impl ViewReader<'_> {
+impl<'a> ViewReader<'a> {
     /// What a conflict would list for values that read as one: their JSON, and then the rivals inside them.
     pub(crate) fn as_conflict(self, group: &[Serial]) -> Vec<Value> {
+        self.opened_rival(group).listed_values()
+    }
+
+    /// Like [`ViewReader::as_conflict`], for values that are being removed. The removal also decides each conflict
+    /// inside them, in favour of the values for which `has_unseen_write` holds.
+    pub(crate) fn as_conflict_of_removal(
+        self,
+        group: &[Serial],
+        has_unseen_write: &mut dyn FnMut(Serial) -> bool,
+    ) -> Vec<Value> {
+        let mut rival = self.opened_rival(group);
+        rival.item.drop_seen_sides(has_unseen_write);
+        rival.listed_values()
+    }
+
+    fn opened_rival(self, group: &[Serial]) -> Rival<'a> {
         let mut rival = self.rival(group, self.tree().id(group[0]), None);
         rival.item.open_contested();
-
-        let mut listed = Vec::new();
-        list_rival(&rival, &[], &mut listed);
-        listed.into_iter().map(|side| side.value).collect()
+        rival
     }
 }
 
@@ -94,6 +107,39 @@ impl Item<'_> {
         }
     }
 
+    /// Keeps only the sides with an unseen write in each open conflict. Without any, the shown value stays.
+    fn drop_seen_sides(&mut self, has_unseen_write: &mut dyn FnMut(Serial) -> bool) {
+        let mut rivals = std::mem::take(&mut self.rivals);
+        rivals.retain(|rival| rival.item.stored.iter().any(|value| has_unseen_write(*value)));
+        if !rivals.is_empty() && !self.stored.iter().any(|value| has_unseen_write(*value)) {
+            *self = rivals.remove(0).item;
+            for rival in rivals.iter_mut().filter(|rival| rival.removed_by.is_none()) {
+                rival.was_equal = rival.item.as_stored().reads_like(&self.as_stored());
+            }
+        }
+        rivals.iter_mut().for_each(|rival| rival.item.drop_seen_sides(has_unseen_write));
+        self.rivals = rivals;
+
+        // The absence of a removed field or element is a side too, and holds no write.
+        if let Content::Object(object) = &mut self.content {
+            for field in object.open_fields.values_mut() {
+                field.removed.retain(|rival| rival.item.stored.iter().any(|value| has_unseen_write(*value)));
+                if !field.removed.is_empty() {
+                    let first = field.removed.remove(0).item;
+                    field.item = Some(Box::new(Self { rivals: std::mem::take(&mut field.removed), ..first }));
+                }
+                field.item.iter_mut().for_each(|item| item.drop_seen_sides(has_unseen_write));
+            }
+        } else if let Content::Array(array) = &mut self.content {
+            for Rival { item, .. } in std::mem::take(&mut array.removed) {
+                if item.stored.iter().any(|value| has_unseen_write(*value)) {
+                    array.push(Piece::Open(Box::new(Element { item, origin: ElementOrigin::Added })));
+                }
+            }
+            array.open_items_mut().for_each(|item| item.drop_seen_sides(has_unseen_write));
+        }
+    }
+
     /// Calls `found` for this value and each open one within it, if it has rivals. `path` leads to this value.
     fn visit<'p>(&'p self, path: &mut Vec<PathStep<'p>>, found: &mut RivalVisitor<'_>) {
         if !self.rivals.is_empty() {
@@ -115,6 +161,12 @@ impl Item<'_> {
 }
 
 impl Rival<'_> {
+    fn listed_values(&self) -> Vec<Value> {
+        let mut listed = Vec::new();
+        list_rival(self, &[], &mut listed);
+        listed.into_iter().map(|side| side.value).collect()
+    }
+
     /// Whether it holds a write that was unknown to every author who overwrote it or its containers. Writes of earlier
     /// releases do not count. Inside another rival, only such a rival is listed.
     fn is_current(&self) -> bool {

@@ -188,6 +188,19 @@ impl<'a> Members<'a> {
         };
         SlotIter { range, block: [].iter(), later_blocks: blocks.iter() }
     }
+
+    /// The slots before one that is in the block of this number, the nearest first.
+    pub(super) fn before(self, number: u32, slot: Serial) -> impl Iterator<Item = Serial> + use<'a> {
+        let (range, earlier_blocks, in_block) = match self {
+            Self::Range(slots) => (slots.start..slot.0, &[][..], &[][..]),
+            Self::Opened(sequence) => {
+                let Point { block, offset } = sequence.locate(number, slot);
+                (0..0, &sequence.blocks[..block], &sequence.blocks[block].slots[..offset])
+            }
+        };
+        let in_blocks = earlier_blocks.iter().flat_map(|block| &block.slots).chain(in_block).copied();
+        range.map(Serial).chain(in_blocks).rev()
+    }
 }
 
 impl Iterator for SlotIter<'_> {

@@ -9,9 +9,16 @@
 //!
 //! A *branch* is the chain of changes that the client's edits make on that version. Its `trunk` is the changes of the
 //! stored log at which it forks off.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`survey`] | reads the log in pages, as far back as the base lies, and builds versions from it |
+//! | [`heads`] | finds the heads that an etag stands for |
+//! | [`continuation`] | lets the client's next edit start from the branch of its last one |
 
 mod continuation;
 mod heads;
+mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,19 +29,18 @@ use serde_json::Value;
 
 pub use self::continuation::Continuation;
 use self::continuation::LogEnd;
+use self::survey::{LogRows, LogSurvey, LogTail, SummarisedChange};
 use crate::api::{BaseVersion, EditError, Etag, VERSION_BYTES_MAX};
 use crate::documents::lineage::ReplayRecord;
-use crate::documents::replay::branch::{ClientVersion, KeyedEdit, carried_change, is_silent};
+use crate::documents::replay::branch::{ChangeSummary, ClientVersion, KeyedEdit, carried_change};
 use crate::documents::{
     ACTOR_BYTES, Actor, Authored, AutomergeDocument, Branch, ChangeKind, Document, Edit, Editor, IdempotencyKey,
     Signature,
 };
 use crate::identity::ChangeHash;
 use crate::replication::open::edit::check_existence;
-use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
-use crate::replication::store::decode::Chunks;
+use crate::replication::readers::stored_document::{Scan, StoredDocument};
 use crate::replication::store::index::etag;
-use crate::replication::store::records::Snapshot;
 use crate::time::Wall;
 
 /// An edit with a base, from [`Engine::based_edit`](crate::Engine::based_edit).
@@ -126,23 +132,21 @@ impl StoredDocument {
     ) -> Result<Option<Rebase>, EditError> {
         without_panic(|| {
             let BaseVersion::Etag(base) = base else {
-                let version = ClientVersion::new(AutomergeDocument::new(&self.id), Vec::new());
+                let version = ClientVersion::new(AutomergeDocument::new(&self.id));
                 return Ok(Some(Rebase { trunk: Vec::new(), outcome: edit.apply_to(version, true), read_until: None }));
             };
-            if let Some(rebase) = kept.and_then(|kept| self.continue_branch(scan, kept, edit)) {
+            let rows = LogRows { document: self, scan };
+            if let Some(rebase) = kept.and_then(|kept| kept.continue_with(rows, edit)) {
                 return Ok(Some(rebase));
             }
-
-            // A trim or a rebuild may just have replaced the rows.
-            let mut logs = self.ever_longer_logs(scan).peekable();
-            logs.peek().ok_or(EditError::Busy)?;
-            Ok(logs.find_map(|scanned| self.rebase_in(scan, &scanned, base, edit)))
+            LogSurvey::new(rows).find(|tail| rebase_in(tail, base, edit))
         })
     }
 
     /// The client's version after an edit that the log already holds. `None` if that change is trimmed.
     pub fn version_after(&self, scan: Scan<'_>, edit: &BasedEdit) -> Option<Etag> {
-        let head = self.ever_longer_logs(scan).find_map(|scanned| edit.keyed().head_among(&scanned.applied()))?;
+        let survey = LogSurvey::new(LogRows { document: self, scan });
+        let head = survey.find(|tail| Ok(edit.keyed().head_among(&summaries(&tail.applied())))).ok()??;
         Some(etag(&[head]))
     }
 
@@ -168,77 +172,57 @@ impl StoredDocument {
     }
 }
 
-impl StoredDocument {
-    /// Lazily reads the log after each snapshot, the latest first, and then the whole log, as far as they fit.
-    fn ever_longer_logs(&self, scan: Scan<'_>) -> impl Iterator<Item = ScannedLog> {
-        let rows = if self.may_have_snapshot { scan(&Snapshot::query_all(&self.key)) } else { None };
-        let snapshots = match (&self.record, rows) {
-            (Some(record), Some(rows)) => Snapshot::all_usable::<AutomergeDocument>(&self.key, &rows, record),
-            (None, _) | (_, None) => Vec::new(),
-        };
+/// `None` if the version needs an earlier part of the log, or is not there at all.
+fn rebase_in(tail: &LogTail<'_>, base: Etag, edit: &BasedEdit) -> Result<Option<Rebase>, EditError> {
+    let applied = tail.applied();
+    let Some(Location { mut trunk, branch }) = locate(tail, &applied, base)? else { return Ok(None) };
+    trunk.retain(|head| head != tail.log.genesis());
 
-        let starts = snapshots.into_iter().rev().map(Some).chain([None]);
-        starts.filter_map(move |start| self.log_within::<AutomergeDocument>(scan, start, VERSION_BYTES_MAX))
+    let Some((document, unseen)) = split_at(tail, &applied, &trunk)? else { return Ok(None) };
+    let Some(mut version) = ClientVersion::new(document).with_branch(&branch) else { return Ok(None) };
+    version.handle_unseen(&unseen);
+    if edit.edit != Edit::Delete
+        && version.may_lack_duplicates(&unseen)
+        && let Some(mut merged) = tail.build(&applied)?
+    {
+        version.add_duplicates_of(&mut merged);
     }
 
-    /// `None` if the version needs an earlier part of the log, or is not there at all.
-    fn rebase_in(&self, scan: Scan<'_>, scanned: &ScannedLog, base: Etag, edit: &BasedEdit) -> Option<Rebase> {
-        let changes = scanned.applied();
-        let Location { mut trunk, branch } = locate(scanned, &changes, base)?;
-        trunk.retain(|head| head != scanned.log.genesis());
+    // A client that began without the document has seen nothing of what a snapshot hides.
+    let has_hidden_writes = trunk.is_empty() && tail.start().is_some();
+    let outcome = match edit.apply_to(version, false) {
+        Ok(Rebased::Deletes) if has_hidden_writes => Ok(Rebased::LosesDelete),
+        outcome => outcome,
+    };
 
-        let (document, unseen) = if trunk.is_empty() {
-            (AutomergeDocument::new(&self.id), changes)
-        } else {
-            self.split_at(scan, scanned, &trunk)?
-        };
-        let unseen_chunks: Vec<Bytes> = unseen.iter().map(|change| change.chunk.clone()).collect();
-        let trial = document.trial(&branch).ok().filter(|trial| trial.refused.is_empty())?;
-        let version = ClientVersion::new(trial.document, unseen_chunks);
-
-        // A client that began without the document has seen nothing of what a snapshot hides.
-        let has_hidden_writes = trunk.is_empty() && (scanned.snapshot.is_some() || scanned.stored.base.is_some());
-        let outcome = match edit.apply_to(version, false) {
-            Ok(Rebased::Deletes) if has_hidden_writes => Ok(Rebased::LosesDelete),
-            outcome => outcome,
-        };
-
-        if !trunk.is_empty() {
-            trunk.extend(silent_successors(&unseen));
-        }
-        Some(Rebase { trunk, outcome, read_until: self.end_of(scanned) })
+    if !trunk.is_empty() {
+        trunk.extend(silent_successors(&unseen));
     }
+    let read_until = tail.changes.last().and_then(|last| LogEnd::new(tail.rows, last));
+    Ok(Some(Rebase { trunk, outcome, read_until }))
+}
 
-    /// Builds the version with these heads, and returns it with the applied changes that it lacks.
-    fn split_at(
-        &self,
-        scan: Scan<'_>,
-        scanned: &ScannedLog,
-        heads: &[ChangeHash],
-    ) -> Option<(AutomergeDocument, Vec<Authored>)> {
-        let ScannedLog { snapshot, stored, log } = scanned;
-        if !log.knows_all(heads) {
-            return None;
-        }
-        let lacked = log.lacking(&[heads, &[*log.genesis()]].concat())?;
-
-        let mut seen = Vec::new();
-        let mut unseen = Vec::new();
-        for (change, header) in stored.changes.iter().zip(&stored.headers) {
-            if log.quarantined(change.order as usize).is_some() {
-                continue;
-            }
-            if lacked.binary_search(&change.order).is_ok() {
-                unseen.push(Authored { chunk: change.chunk.clone(), header: header.clone() });
-            } else {
-                seen.push(change);
-            }
-        }
-
-        let chunks = Chunks::new(seen.into_iter(), self.record.as_ref()?.verified);
-        let trial = chunks.load(&self.id, snapshot.as_ref(), stored.base_snapshot(), &self.image(scan)).ok()?;
-        Some((trial.document, unseen))
+/// Builds the version with these heads, and returns it with the applied changes that it lacks.
+fn split_at<'a>(
+    tail: &LogTail<'_>,
+    applied: &[&'a SummarisedChange],
+    heads: &[ChangeHash],
+) -> Result<Option<(AutomergeDocument, Vec<&'a ChangeSummary>)>, EditError> {
+    if heads.is_empty() {
+        return Ok(Some((AutomergeDocument::new(&tail.rows.document.id), summaries(applied))));
     }
+    if !tail.log.knows_all(heads) {
+        return Ok(None);
+    }
+    let Some(lacked) = tail.log.lacking(&[heads, &[*tail.log.genesis()]].concat()) else { return Ok(None) };
+
+    let (unseen, seen): (Vec<_>, Vec<_>) =
+        applied.iter().copied().partition(|change| lacked.binary_search(&change.order).is_ok());
+    Ok(tail.build(&seen)?.map(|document| (document, summaries(&unseen))))
+}
+
+fn summaries<'a>(changes: &[&'a SummarisedChange]) -> Vec<&'a ChangeSummary> {
+    changes.iter().map(|change| &change.summary).collect()
 }
 
 fn without_panic<T>(work: impl FnOnce() -> Result<T, EditError>) -> Result<T, EditError> {
@@ -246,36 +230,65 @@ fn without_panic<T>(work: impl FnOnce() -> Result<T, EditError>) -> Result<T, Ed
 }
 
 /// Looks for the etag among the carried branch changes, and then among the versions of the log.
-fn locate(scanned: &ScannedLog, changes: &[Authored], base: Etag) -> Option<Location> {
-    let carried = changes.iter().filter_map(|change| carried_change(&change.chunk));
-    let mut carried: BTreeMap<ChangeHash, Authored> = carried.map(|change| (change.header.hash, change)).collect();
+fn locate(tail: &LogTail<'_>, applied: &[&SummarisedChange], base: Etag) -> Result<Option<Location>, EditError> {
+    let mut carriers: BTreeMap<ChangeHash, Vec<&SummarisedChange>> = BTreeMap::new();
+    for change in applied {
+        if let Some(carried) = change.summary.carries {
+            carriers.entry(carried).or_default().push(change);
+        }
+    }
 
-    let mut trunk = if let Some(head) = carried.keys().find(|hash| etag(&[**hash]) == base) {
-        vec![*head]
-    } else {
-        let start = scanned.snapshot.as_ref().or(scanned.stored.base_snapshot());
-        let first_heads: Vec<ChangeHash> = start.iter().flat_map(|start| start.cut.heads()).copied().collect();
-        heads::find(&first_heads, &scanned.stored.headers, base)?
+    let in_log = || {
+        let first_heads: Vec<ChangeHash> = tail.start().iter().flat_map(|start| start.cut.heads()).copied().collect();
+        let headers: Vec<_> = tail.changes.iter().map(|change| &change.summary.header).collect();
+        heads::find(&first_heads, &headers, base)
     };
+    let of_branch = carriers.keys().find(|hash| etag(&[**hash]) == base);
+    let Some(mut trunk) = of_branch.map(|head| vec![*head]).or_else(in_log) else { return Ok(None) };
 
     let mut branch = Vec::new();
+    let mut bytes = 0;
     while let [head] = trunk[..]
-        && let Some(change) = carried.remove(&head)
+        && let Some(carriers) = carriers.remove(&head)
     {
+        let Some(change) = load_carried(tail.rows, head, carriers)? else { return Ok(None) };
+        bytes += change.chunk.len();
+        if bytes > VERSION_BYTES_MAX {
+            return Ok(None);
+        }
         trunk = change.header.deps;
         branch.push(change.chunk);
     }
     branch.reverse();
-    Some(Location { trunk, branch })
+    Ok(Some(Location { trunk, branch }))
+}
+
+/// Reads a branch change from its carriers. Several attempts can each carry it, and the parts of one may be missing.
+fn load_carried(
+    rows: LogRows<'_>,
+    hash: ChangeHash,
+    mut carriers: Vec<&SummarisedChange>,
+) -> Result<Option<Authored>, EditError> {
+    carriers.sort_by_key(|carrier| &carrier.summary.header.actor);
+    for attempt in carriers.chunk_by(|one, next| one.summary.header.actor == next.summary.header.actor) {
+        // Only a forged attempt has more bytes than a few changes.
+        if attempt.iter().map(|carrier| carrier.bytes).sum::<usize>() > VERSION_BYTES_MAX {
+            continue;
+        }
+        if let Some(change) = carried_change(hash, rows.load(attempt)?.into_iter().map(|row| row.chunk)) {
+            return Ok(Some(change));
+        }
+    }
+    Ok(None)
 }
 
 /// Those of the unseen changes that follow no unseen write, and hold none. They add no value to the version.
-fn silent_successors(unseen: &[Authored]) -> Vec<ChangeHash> {
+fn silent_successors(unseen: &[&ChangeSummary]) -> Vec<ChangeHash> {
     let mut after_write = BTreeSet::new();
     let mut silent = Vec::new();
-    for Authored { chunk, header } in unseen {
+    for ChangeSummary { header, is_silent, .. } in unseen {
         let follows_write = header.deps.iter().any(|dep| after_write.contains(dep));
-        if follows_write || header.kind == ChangeKind::Delete || !is_silent(chunk) {
+        if follows_write || header.kind == ChangeKind::Delete || !is_silent {
             after_write.insert(header.hash);
         } else {
             silent.push(header.hash);

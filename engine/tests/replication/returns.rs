@@ -2,6 +2,7 @@
 
 pub(super) mod bases;
 mod duplicates;
+mod long_bases;
 mod places;
 
 use knot_testkit::draw::Draw;

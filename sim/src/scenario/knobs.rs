@@ -33,6 +33,8 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("sweep_entries", &[1, 4], "the documents in one step of a trim or purge"),
     knob("purges_announced", &[4], "the documents that peers have purged, and that await a local check"),
     knob("missing_ranges", &[1, 2], "the ranges of a log that a repair tells apart"),
+    knob("rebase_page_bytes", &[1, 500], "one page of the log that an edit with a base reads"),
+    knob("carried_part_bytes", &[100, 300], "the part of a branch change that one change carries"),
     knob("archive_page_bytes", &[1, 500], "one page of a backup"),
 ];
 

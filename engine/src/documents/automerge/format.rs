@@ -61,5 +61,5 @@ pub(crate) use self::links::{Original, ReplayLink};
 pub(crate) use self::note::{Note, OpRole, UnreadableNote, pack, unpack};
 pub(crate) use self::op::{Atom, Author, Id, Op, OpAction, OpKey, Target, author};
 pub(crate) use self::receipts::{CORRECTION, Increment, Receipt, Receipts};
-pub(crate) use self::requests::{branch_request, delete_after, direct_request, unbased_request};
+pub(crate) use self::requests::{branch_request, delete_after, direct_request};
 pub(crate) use self::rows::{Encoded, Literal, Reference, RowAction, RowKey};

@@ -184,18 +184,8 @@ impl StoredDocument {
         scan: Scan<'_>,
         snapshot: Option<Snapshot>,
     ) -> Option<ScannedLog> {
-        self.log_within::<D>(scan, snapshot, usize::MAX)
-    }
-
-    /// Like [`Self::log_after`], but also `None` if the changes exceed `bytes_max`.
-    pub(in crate::replication) fn log_within<D: Document>(
-        &self,
-        scan: Scan<'_>,
-        snapshot: Option<Snapshot>,
-        bytes_max: usize,
-    ) -> Option<ScannedLog> {
         let first = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
-        let query = changes_between(&self.key, first, self.changes(), bytes_max);
+        let query = changes_between(&self.key, first, self.changes(), usize::MAX);
         let rows = if first < self.changes() { scan(&query)? } else { Vec::new() };
 
         let mut stored = StoredLog::read::<D>(&rows, snapshot.as_ref(), &D::genesis_hash(&self.id), Faults::default())?;

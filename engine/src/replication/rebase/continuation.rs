@@ -5,16 +5,13 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
+use super::survey::{LogRows, SummarisedChange};
 use super::{BasedEdit, Rebase, Rebased};
-use crate::api::VERSION_BYTES_MAX;
 use crate::documents::{Branch, Edit};
 use crate::identity::ChangeHash;
-use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::store::base::Rank;
 
-/// A branch with all that [`StoredDocument::rebase`] would otherwise read from the log again.
+/// A branch with all that [`rebase`](crate::transfer::StoredDocument::rebase) would otherwise read from the log again.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Continuation {
@@ -28,7 +25,7 @@ pub struct Continuation {
 pub(super) struct LogEnd {
     base: Rank,
     position: u32,
-    chunk: Bytes,
+    hash: ChangeHash,
 }
 
 impl Continuation {
@@ -42,6 +39,32 @@ impl Continuation {
     #[must_use]
     pub fn weight(&self) -> usize {
         self.branch.weight()
+    }
+
+    /// Makes the client's next edit. Returns `None` if the branch must be reconstructed.
+    pub(super) fn continue_with(self, rows: LogRows<'_>, edit: &BasedEdit) -> Option<Rebase> {
+        let Self { branch, trunk, read_until } = self;
+
+        // A delete depends on all writes that the client has not seen, and not only on the latest.
+        if edit.edit == Edit::Delete || rows.document.record.as_ref()?.base != read_until.base {
+            return None;
+        }
+
+        let changes = rows.summarise(read_until.position..rows.document.changes()).ok()?;
+        let (known, newer) = changes.split_first()?;
+        if known.summary.header.hash != read_until.hash {
+            return None;
+        }
+
+        // Only the log from before the branch shows what a second attempt has duplicated.
+        let newer: Vec<_> = newer.iter().map(|change| &change.summary).collect();
+        let mut version = Arc::into_inner(branch)?.into_version();
+        if version.may_lack_duplicates(&newer) {
+            return None;
+        }
+
+        version.handle_unseen(&newer);
+        Some(Rebase { trunk, outcome: edit.apply_to(version, false), read_until: LogEnd::new(rows, changes.last()?) })
     }
 }
 
@@ -58,30 +81,8 @@ impl Rebase {
     }
 }
 
-impl StoredDocument {
-    /// Makes an edit on a kept branch. Returns `None` if the branch must be reconstructed.
-    pub(super) fn continue_branch(&self, scan: Scan<'_>, kept: Continuation, edit: &BasedEdit) -> Option<Rebase> {
-        let Continuation { branch, trunk, read_until } = kept;
-
-        // A delete depends on all writes that the client has not seen, and not only on the latest.
-        if edit.edit == Edit::Delete || self.record.as_ref()?.base != read_until.base {
-            return None;
-        }
-
-        let (changes, next) = self.page(scan, read_until.position, VERSION_BYTES_MAX)?;
-        let (known, newer) = changes.split_first()?;
-        if *known != read_until.chunk || next.is_some() {
-            return None;
-        }
-
-        let version = Arc::into_inner(branch)?.into_version(newer.to_vec());
-        let read_until = LogEnd { position: self.changes() - 1, chunk: changes.last()?.clone(), ..read_until };
-        Some(Rebase { trunk, outcome: edit.apply_to(version, false), read_until: Some(read_until) })
-    }
-
-    /// `None` if a snapshot covers the whole log.
-    pub(super) fn end_of(&self, scanned: &ScannedLog) -> Option<LogEnd> {
-        let last = scanned.stored.changes.last()?;
-        Some(LogEnd { base: self.record.as_ref()?.base, position: last.order, chunk: last.chunk.clone() })
+impl LogEnd {
+    pub(super) fn new(rows: LogRows<'_>, last: &SummarisedChange) -> Option<Self> {
+        Some(Self { base: rows.document.record.as_ref()?.base, position: last.order, hash: last.summary.header.hash })
     }
 }

@@ -28,7 +28,7 @@ struct GraphNode {
 }
 
 /// Searches the versions that have the `first_heads`, and some of the `later` changes.
-pub(super) fn find(first_heads: &[ChangeHash], later: &[ChangeHeader], wanted: Etag) -> Option<Vec<ChangeHash>> {
+pub(super) fn find(first_heads: &[ChangeHash], later: &[&ChangeHeader], wanted: Etag) -> Option<Vec<ChangeHash>> {
     let mut of_authors = later.iter().rev().flat_map(|header| [std::slice::from_ref(&header.hash), &header.deps]);
     if let Some(heads) = of_authors.find(|heads| etag(heads) == wanted) {
         return Some(heads.to_vec());
@@ -46,7 +46,7 @@ pub(super) fn find(first_heads: &[ChangeHash], later: &[ChangeHeader], wanted: E
 
 impl VersionCursor {
     /// The version without any change.
-    fn new(first_heads: &[ChangeHash], later: &[ChangeHeader]) -> Self {
+    fn new(first_heads: &[ChangeHash], later: &[&ChangeHeader]) -> Self {
         let first = first_heads.iter().map(|hash| (*hash, &[][..]));
         let later = later.iter().map(|header| (header.hash, &header.deps[..]));
 

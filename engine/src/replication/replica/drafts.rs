@@ -68,7 +68,14 @@ impl<D: Document> Replica<D> {
         let replay = EditInput { by: Attribution { plan: Some(plan), ..input.by }, ..input };
         let mut edited = self.make_edit(replay, now, stats)?;
 
-        // The edit has succeeded. If this update fails, the next ordinary edit makes it.
+        // The edit has succeeded. If a part fails, only the client's next base is gone.
+        for part in plan.carried_parts() {
+            let Ok(carrier) = self.draft(&input.key, |document| document.carrier(part)) else { break };
+            let Ok(etag) = self.write_without_effect(input, Some(&carrier), now, stats) else { break };
+            edited.etag = etag;
+        }
+
+        // If this update fails, the next ordinary edit makes it.
         if let Ok(Some(update)) = self.draft(&input.key, AutomergeDocument::quick_plain_update)
             && let Ok(etag) = self.write_without_effect(input, Some(&update), now, stats)
         {

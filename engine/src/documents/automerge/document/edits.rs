@@ -22,9 +22,10 @@ use crate::documents::automerge::format::{
 };
 use crate::documents::automerge::state::provenance;
 use crate::documents::automerge::write::{
-    ANY_AUTHOR, EditToWrite, Plan, PlannedEdit, QUICK_OPS_MAX, RequestWriter, Style, Written, plan,
+    ANY_AUTHOR, Drafted, EditToWrite, Plan, PlannedEdit, QUICK_OPS_MAX, RequestWriter, Style, Written, plan,
 };
-use crate::documents::{Actor, Authored, Edit, EditRefused, Lifetime, Signature, lifetime};
+use crate::documents::{Actor, Authored, CHANGE_BYTES_MAX, Edit, EditRefused, Lifetime, Signature, lifetime};
+use crate::time::Wall;
 
 impl AutomergeDocument {
     /// See [`Document::edit_signed`](crate::documents::Document::edit_signed).
@@ -246,6 +247,22 @@ impl AutomergeDocument {
         let recreates = false;
         let message = "";
         self.encode(by, message, &written.encode_by(ANY_AUTHOR, recreates, None)).is_err()
+    }
+
+    /// Whether drafted operations fit into the next change, whatever its message is.
+    pub(in crate::documents::automerge) fn has_room_for(&mut self, drafted: &Drafted) -> bool {
+        /// More than an editor and a lifetime take.
+        const MESSAGE_BYTES: usize = 1_024;
+
+        let actor = Actor(Bytes::from_static(&ANY_AUTHOR));
+        let operations = Operations::from_ops(drafted.ops(ANY_AUTHOR).iter(), &[ANY_AUTHOR]);
+        let encoded = self.encode(Signature::new(&actor, Wall(0)), "", &operations);
+        encoded.is_ok_and(|change| change.chunk.len() + MESSAGE_BYTES <= CHANGE_BYTES_MAX)
+    }
+
+    /// The change that carries one of the [`Plan::carried_parts`]. It must be the document's next change.
+    pub(crate) fn carrier(&mut self, part: &str) -> Plan {
+        Plan::from_draft(Drafted::carrier(self.built.state(), part))
     }
 
     /// Encodes a plan with many operations, without applying it. `None` leaves the edit to the usual path. See

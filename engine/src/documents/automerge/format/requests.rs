@@ -26,12 +26,6 @@ pub(crate) fn direct_request(chunk: &[u8]) -> Option<Receipt> {
     Requests::read(chunk)?.direct()
 }
 
-/// Like [`direct_request`], unless the client has named a base.
-pub(crate) fn unbased_request(chunk: &[u8]) -> Option<Receipt> {
-    let requests = Requests::read(chunk)?;
-    if requests.of_branch.is_some() { None } else { requests.direct() }
-}
-
 /// Finds the delete that a key record belongs to: the first delete among `changes` that its actor has made after it.
 pub(crate) fn delete_after<'a>(
     key_record: &ChangeHeader,

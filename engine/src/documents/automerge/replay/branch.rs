@@ -10,18 +10,22 @@
 //! ```
 //!
 //! A branch change never enters the log, because stability rounds rely on members not building on old versions. But the
-//! client's next edit, `b`, builds on `a` and not on `x`. So the replay of `a` carries the encoded `a` in a string, and
+//! client's next edit, `b`, builds on `a` and not on `x`. So the replay of `a` [carries](carried) the encoded `a`, and
 //! every server that holds the replay can rebuild the branch.
 //!
 //! The actor of a branch change derives from its request. Two attempts of one request thus replay the same change, and
 //! a [correction](crate::documents::automerge::corrections) makes them count once.
 
+mod carried;
+mod summary;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use data_encoding::BASE64_NOPAD;
 use serde_json::Value;
 
+pub(crate) use self::carried::join as carried_change;
+pub(crate) use self::summary::ChangeSummary;
 use super::counterparts::{Counterparts, SeenAttempts, Traces};
 use super::fate::{self, Fate};
 use super::naming;
@@ -31,21 +35,18 @@ use super::retried_puts::RetriedPuts;
 use super::translation::Translation;
 use super::unseen_duplicates::KnownDuplicates;
 use crate::documents::automerge::document::AutomergeDocument;
-pub(crate) use crate::documents::automerge::format::requests::is_silent;
-use crate::documents::automerge::format::{Encoded, Receipt, branch_request, delete_after, direct_request, links};
+use crate::documents::automerge::format::{Id, Receipt, author, delete_after, links};
 use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::trees::{Datum, Pool, StepAction, TreeSteps};
-use crate::documents::automerge::write::{Plan, Style};
+use crate::documents::automerge::write::{Drafted, Plan, Style};
 use crate::documents::{
-    Actor, Authored, CHANGE_OPS_MAX, ChangeHeader, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, Editor,
-    IdempotencyKey, JSON_NODES_MAX, Signature,
+    Actor, Authored, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, Editor, IdempotencyKey, JSON_NODES_MAX, Signature,
 };
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
-/// Starts the text of a carried change.
-const CARRIED_PREFIX: &str = "kb1";
+/// A smaller branch change is taken to fit into its replay, without encoding that as a test.
+const SMALL_CHANGE_BYTES: usize = 4 << 10;
 /// A merge may pass the limits of an edit, up to the size of two full documents. The values of conflicts count too.
 const MERGED_NODES_MAX: usize = 2 * JSON_NODES_MAX;
 const MERGED_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
@@ -63,8 +64,6 @@ pub struct Branch {
     previous: Option<DocumentState>,
     seen_attempts: SeenAttempts,
     duplicates: KnownDuplicates,
-    /// The changes that the client's first version lacks, until an edit needs the duplicates among them.
-    unsearched: Vec<Bytes>,
 }
 
 /// The replay of a branch's last change.
@@ -86,27 +85,24 @@ pub(crate) struct KeyedEdit<'a> {
 pub(crate) struct ClientVersion {
     /// It includes the earlier changes of the client's branch.
     document: AutomergeDocument,
-    /// The changes of the log that it lacks. After [`Branch::into_version`], only those that have arrived since.
-    unseen: Vec<Bytes>,
-    /// What the previous edit of the branch has computed, if that was kept.
-    log: Option<OldLog>,
+    log: OldLog,
     seen_attempts: SeenAttempts,
     duplicates: KnownDuplicates,
-    /// The changes that the client's first version lacks, until an edit needs the duplicates among them.
-    unsearched: Vec<Bytes>,
+    /// The log has a write that would beat the client's delete in a merge.
+    has_unseen_writes: bool,
 }
 
 impl KeyedEdit<'_> {
     /// The head of the client's version after this edit, if one of these changes has carried it out.
-    pub(crate) fn head_among(&self, changes: &[Authored]) -> Option<ChangeHash> {
+    pub(crate) fn head_among(&self, changes: &[&ChangeSummary]) -> Option<ChangeHash> {
         let receipt = self.receipt();
-        let mut attempts = changes.iter().filter(|change| direct_request(&change.chunk) == Some(receipt));
+        let mut attempts = changes.iter().filter(|change| change.request == Some(receipt));
         if *self.edit == Edit::Delete {
             return attempts.find_map(|attempt| delete_after(&attempt.header, changes.iter().map(|it| &it.header)));
         }
 
         let attempt = attempts.next()?;
-        Some(carried_change(&attempt.chunk).map_or(attempt.header.hash, |carried| carried.header.hash))
+        Some(attempt.carries.unwrap_or(attempt.header.hash))
     }
 
     fn receipt(&self) -> Receipt {
@@ -115,57 +111,75 @@ impl KeyedEdit<'_> {
 }
 
 impl ClientVersion {
-    pub(crate) fn new(document: AutomergeDocument, unseen: Vec<Bytes>) -> Self {
-        let seen_attempts = SeenAttempts::default();
-        let unsearched = unseen.clone();
-        Self { document, unseen, log: None, seen_attempts, duplicates: KnownDuplicates::default(), unsearched }
+    /// The version at which the client's branch forks off.
+    pub(crate) fn new(mut document: AutomergeDocument) -> Self {
+        Self {
+            log: OldLog::from_state(document.built.state().clone()),
+            document,
+            seen_attempts: SeenAttempts::default(),
+            duplicates: KnownDuplicates::default(),
+            has_unseen_writes: false,
+        }
+    }
+
+    /// Adds the client's earlier branch changes. Returns `None` if one is invalid.
+    pub(crate) fn with_branch(self, changes: &[Bytes]) -> Option<Self> {
+        let document = self.document.trial(changes).ok().filter(|trial| trial.refused.is_empty())?.document;
+        Some(Self { log: self.log.with_last_changes_of(&document, changes.len())?, document, ..self })
     }
 
     pub(crate) fn exists(&mut self) -> bool {
         self.document.exists()
     }
 
+    /// Takes note of changes in the log that the version lacks.
+    pub(crate) fn handle_unseen(&mut self, unseen: &[&ChangeSummary]) {
+        for ChangeSummary { header, is_silent, based_request, .. } in unseen {
+            // The version may have the same request from another change.
+            if based_request.is_some_and(|request| self.has_request(&request))
+                && let (Some(author), Ok(counter), Ok(ops)) =
+                    (author(&header.actor.0), header.start_op.try_into(), header.ops.try_into())
+            {
+                self.seen_attempts.insert(Id { counter, author }, ops);
+            } else if !is_silent {
+                self.has_unseen_writes = true;
+            }
+        }
+    }
+
+    /// Whether one of the `unseen` changes carries out a request that the version or another of them has too, and so
+    /// may have duplicated an element. The replays of a branch do not count, since their elements unite.
+    pub(crate) fn may_lack_duplicates(&self, unseen: &[&ChangeSummary]) -> bool {
+        let unbased = unseen.iter().filter(|change| change.based_request.is_none());
+        let mut requests = unbased.filter_map(|change| change.request);
+        let mut earlier = BTreeSet::new();
+        requests.any(|request| self.has_request(&request) || !earlier.insert(request.hashes()))
+    }
+
+    /// Takes the [duplicates](super::unseen_duplicates) from a document that was built from before this version. The
+    /// present document does not suffice, because its snapshot may replace both attempts.
+    pub(crate) fn add_duplicates_of(&mut self, merged: &mut AutomergeDocument) {
+        self.duplicates.add_those_of(merged.built.state());
+    }
+
     /// Whether the log has no write that would beat the client's delete in a merge.
-    pub(crate) fn has_seen_all_writes(&mut self) -> bool {
-        let state = self.document.built.state();
-        self.unseen.iter().all(|chunk| is_silent(chunk) || is_seen_attempt(state, chunk))
+    pub(crate) const fn has_seen_all_writes(&self) -> bool {
+        !self.has_unseen_writes
     }
 
     /// Makes the client's edit, which is no delete. Returns `None` if it has no effect.
-    pub(crate) fn into_branch(mut self, request: KeyedEdit<'_>) -> Result<Option<Branch>, EditRefused> {
-        let is_of_branch = |header: &ChangeHeader| links::is_branch_actor(&header.actor.0);
-        let (source, state) = self.document.built.parts();
-        let previous = source.changes().last().is_some_and(|last| is_of_branch(&last.header)).then(|| state.clone());
-        let is_deleted = !state.exists();
-
-        for chunk in self.unseen.iter().filter(|chunk| is_seen_attempt(state, chunk)) {
-            let change = Encoded::read(chunk).expect("its note was read");
-            self.seen_attempts.insert(change.first, change.len());
-        }
-
-        // Every server must make the same change, so it has no time.
+    pub(crate) fn into_branch(self, request: KeyedEdit<'_>) -> Result<Option<Branch>, EditRefused> {
+        let Self { mut document, log, seen_attempts, duplicates, .. } = self;
         let receipt = request.receipt();
-        let (author, _) = links::branch_name(receipt);
-        let actor = Actor(author.to_vec().into());
-        let by = Signature::new(&actor, Wall(0));
+        let Some(last) = write_branch_change(&mut document, request.edit, receipt)? else { return Ok(None) };
 
-        // Release 0.1.0 reads no branch, so it needs no copies for the plain tree. A creation has none anyway.
-        let style = if is_deleted { Style::Exact } else { Style::MergedOnly };
-        let Some(last) = self.document.apply_to_branch(by, request.edit, receipt, is_deleted, style)? else {
-            return Ok(None);
-        };
+        let previous = (!log.changes().is_empty()).then(|| log.state().clone());
+        let log = log.with_last_changes_of(&document, 1).expect("the change has just been applied");
+        Ok(Some(Branch { document, log, last, receipt, previous, seen_attempts, duplicates }))
+    }
 
-        let Self { mut document, log, seen_attempts, mut duplicates, mut unsearched, .. } = self;
-        let log = match log {
-            Some(log) => log.with_last_changes_of(&document, 1),
-            None => OldLog::new(&document, &is_of_branch),
-        };
-        let log = log.expect("the changes have just been applied");
-
-        if log.changes().last().is_some_and(|change| !change.removed_elements(log.tree()).is_empty()) {
-            duplicates.search_log(&mut document, &std::mem::take(&mut unsearched));
-        }
-        Ok(Some(Branch { document, log, last, receipt, previous, seen_attempts, duplicates, unsearched }))
+    fn has_request(&self, request: &Receipt) -> bool {
+        self.log.state().receipts.attempts_of(request) > 0
     }
 }
 
@@ -180,15 +194,15 @@ impl Branch {
         self.log.changes().len()
     }
 
-    /// Estimates its memory in bytes: the document, two more copies of its state, and the unsearched changes.
+    /// Estimates its memory in bytes: the document, and two more copies of its state.
     pub(crate) fn weight(&self) -> usize {
-        self.document.weight() + 2 * self.log.state().weight() + self.unsearched.iter().map(Bytes::len).sum::<usize>()
+        self.document.weight() + 2 * self.log.state().weight()
     }
 
-    /// The version for the client's next edit, which must be no delete. The log has gained the `newer` changes.
-    pub(crate) fn into_version(self, newer: Vec<Bytes>) -> ClientVersion {
-        let Self { document, log, seen_attempts, duplicates, unsearched, .. } = self;
-        ClientVersion { document, unseen: newer, log: Some(log), seen_attempts, duplicates, unsearched }
+    /// The version for the client's next edit. That must be no delete, which depends on all unseen writes.
+    pub(crate) fn into_version(self) -> ClientVersion {
+        let Self { document, log, seen_attempts, duplicates, .. } = self;
+        ClientVersion { document, log, seen_attempts, duplicates, has_unseen_writes: true }
     }
 
     /// Whether the last change creates the document.
@@ -238,15 +252,24 @@ impl Branch {
         let mut translation = Translation::new(change, counterparts, &permit, &retried_puts);
         translation.remove_duplicates(&self.duplicates_in(present, change));
         let (mut drafted, as_rivals) = translation.with_previous(self.previous.as_ref()).run();
-        naming::carry_original(
-            &mut drafted,
-            change,
-            &format!("{CARRIED_PREFIX}{}", BASE64_NOPAD.encode(&self.last.chunk)),
-        );
-        Ok(DraftedReplay {
-            plan: Plan::from_draft(drafted).with_key(self.receipt.key()),
-            is_stranded: !as_rivals.is_empty(),
-        })
+        naming::name_branch_change(&mut drafted, change);
+        let plan = self.carrying_last(drafted, document).with_key(self.receipt.key());
+        Ok(DraftedReplay { plan, is_stranded: !as_rivals.is_empty() })
+    }
+
+    /// Makes a replay [carry](carried) its branch change, or else leaves that to the changes after it.
+    fn carrying_last(&self, mut replay: Drafted, document: &mut AutomergeDocument) -> Plan {
+        let (text, parts) = carried::texts_of_parts(&self.last);
+        if parts.len() == 1 {
+            let mut whole = replay.clone();
+            whole.carry(&carried::whole_text(&self.last));
+            if self.last.chunk.len() <= SMALL_CHANGE_BYTES || document.has_room_for(&whole) {
+                return Plan::from_draft(whole);
+            }
+        }
+
+        replay.carry(&text);
+        Plan::from_draft(replay).with_carried_parts(parts)
     }
 
     /// The duplicates that matter to `change`. A second attempt may have arrived since the log was read.
@@ -273,24 +296,23 @@ impl Branch {
     }
 }
 
-/// The branch change that a change of the log carries. A leaf can forge one, so it needs a trial.
-pub(crate) fn carried_change(chunk: &[u8]) -> Option<Authored> {
-    branch_request(chunk)?;
+/// Applies an edit to a client's version, in the first style that fits into a change.
+fn write_branch_change(
+    version: &mut AutomergeDocument,
+    edit: &Edit,
+    receipt: Receipt,
+) -> Result<Option<Authored>, EditRefused> {
+    // Every server must make the same change, so it has no time, and ignores what this state has tried before.
+    let (author, _) = links::branch_name(receipt);
+    let actor = Actor(author.to_vec().into());
+    let by = Signature::new(&actor, Wall(0));
+    version.built.state().edits_without_plain = 0;
 
-    let mut pool = Pool::default();
-    let mut change = TreeSteps::decode(chunk, &mut pool).ok()?;
-    change.take_note(&mut pool).ok()?;
-    let [.., carrier, _clears_scratch_field] = change.steps[..] else { return None };
-    let StepAction::Set(Datum::Text(text)) = carrier.action else { return None };
-
-    let encoded = pool.text(text).strip_prefix(CARRIED_PREFIX)?;
-    let chunk = Bytes::from(BASE64_NOPAD.decode(encoded.as_bytes()).ok()?);
-    let header = AutomergeDocument::header(&chunk).ok()?;
-    let is_plausible = header.ops <= CHANGE_OPS_MAX && links::is_branch_actor(&header.actor.0);
-    is_plausible.then_some(Authored { chunk, header })
-}
-
-/// Whether a change carries out a request that the client's version has from another change.
-fn is_seen_attempt(version: &DocumentState, chunk: &[u8]) -> bool {
-    branch_request(chunk).is_some_and(|request| version.receipts.attempts_of(&request) > 0)
+    // Release 0.1.0 reads no branch, so it needs no copies for the plain tree. A creation has none anyway. But without
+    // copies, each value needs a role in the note, so a large edit may fit only in the styles of an ordinary one.
+    let is_deleted = !version.exists();
+    let styles: &[Style] =
+        if is_deleted { &[Style::Exact] } else { &[Style::MergedOnly, Style::Exact, Style::WholeArrays] };
+    let mut results = styles.iter().map(|style| version.apply_to_branch(by, edit, receipt, is_deleted, *style));
+    results.find(|result| !matches!(result, Err(EditRefused::TooLarge))).unwrap_or(Err(EditRefused::TooLarge))
 }

@@ -14,11 +14,10 @@ use crate::documents::lineage::{EditHash, ReplayRecord, key_of_elements};
 /// Release 0.1.2 recognises a concurrent replay of the same elements by a key of one of its first changes.
 const CHANGES_WITH_ELEMENT_KEYS: usize = 64;
 
-/// Makes a draft the replay of a [branch change](super::branch), which it carries as this text.
-pub(super) fn carry_original(drafted: &mut Drafted, change: &LateChange, text: &str) {
+/// Makes a draft the replay of a [branch change](super::branch).
+pub(super) fn name_branch_change(drafted: &mut Drafted, change: &LateChange) {
     name_request(drafted, change);
     drafted.link_to(change.name());
-    drafted.carry(text);
 }
 
 /// Makes a draft the replay of a late change, and an attempt of its request.

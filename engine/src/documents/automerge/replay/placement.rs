@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::counterparts::{Counterpart, Counterparts};
 use super::old_log::LateChange;
-use crate::documents::automerge::format::{Id, OpKey, Target};
+use crate::documents::automerge::format::{Digest, Id, OpKey, Target};
 use crate::documents::automerge::trees::{Flag, Serial, Serials};
 use crate::sometimes;
 
@@ -37,19 +37,22 @@ pub(super) struct Anchor {
     pub(super) list: Id,
     /// `None` for the start of the list.
     pub(super) position: Option<Id>,
+    /// The identity from which a PUT would derive that of the next element, if it is known.
+    pub(super) identity: Option<Digest>,
     /// That position in the present tree. If the replay itself writes it, the last present position before it.
     stored: Option<Serial>,
 }
 
 impl Anchor {
-    const fn start_of(list: Id) -> Self {
-        Self { list, position: None, stored: None }
+    fn start_of(list: Id) -> Self {
+        Self { list, position: None, identity: Some(Digest::default()), stored: None }
     }
 
     fn from_stored(position: Serial, found: &Counterparts<'_>) -> Self {
         let present = found.tree();
         let list = present.id(present.container(position));
-        Self { list, position: Some(present.id(position)), stored: Some(position) }
+        let identity = Some(present.identity(position));
+        Self { list, position: Some(present.id(position)), identity, stored: Some(position) }
     }
 
     /// The target that inserts after it.
@@ -63,9 +66,9 @@ impl<'a> Placement<'a> {
         Self { change, placed: BTreeMap::new(), markers: BTreeMap::new(), searched_lists: BTreeSet::new() }
     }
 
-    /// Records that the operation `id` has put an old position after an anchor.
-    pub(super) fn record(&mut self, position: Serial, after: Anchor, id: Id) {
-        self.placed.insert(position, Anchor { position: Some(id), ..after });
+    /// Records that the operation `id` has put an old position after an anchor, and which identity it has stated.
+    pub(super) fn record(&mut self, position: Serial, after: Anchor, id: Id, identity: Option<Digest>) {
+        self.placed.insert(position, Anchor { position: Some(id), identity, ..after });
     }
 
     /// The target that sets the element of an old position, if the replay has placed that.

@@ -17,12 +17,16 @@ use super::placement::{Anchor, Placement};
 use super::retried_puts::RetriedPuts;
 use super::unseen_duplicates::KnownDuplicates;
 use super::unseen_writes::UnseenWrites;
-use crate::documents::automerge::format::{Atom, Id, Literal, OpKey, Target};
+use crate::documents::automerge::format::{Atom, Digest, Id, Literal, OpKey, Target};
 use crate::documents::automerge::read::{Equality, Shown};
 use crate::documents::automerge::state::DocumentState;
 use crate::documents::automerge::trees::{Datum, Flag, Serial, Serials, TreeRef};
 use crate::documents::automerge::write::{Draft, Drafted};
 use crate::sometimes;
+
+/// A stated identity takes over 20 bytes. After this many, a replay derives those that it can, so that it fits into a
+/// change as its original did.
+const STATED_IDENTITIES_MAX: usize = 1_024;
 
 pub(super) struct Translation<'a> {
     change: &'a LateChange,
@@ -36,6 +40,7 @@ pub(super) struct Translation<'a> {
     /// The new id of each container that this change creates.
     containers: BTreeMap<Serial, Id>,
     placement: Placement<'a>,
+    stated_identities: usize,
     /// The old values that this change writes as rivals.
     as_rivals: BTreeSet<Serial>,
     /// See [`Translation::with_previous`].
@@ -68,6 +73,7 @@ impl<'a> Translation<'a> {
             yields: permit.yields,
             containers: BTreeMap::new(),
             placement: Placement::new(change),
+            stated_identities: 0,
             as_rivals: BTreeSet::new(),
             previous: None,
         }
@@ -256,13 +262,29 @@ impl<'a> Translation<'a> {
     fn write_element(&mut self, value: Serial, position: Serial, list: Id) -> Id {
         let anchor = self.placement.anchor(position, list, &mut self.found);
         let id = self.write(value, anchor.target());
-        self.placement.record(position, anchor, id);
 
         // The first elements of a list derive their identities from their order.
-        if !self.is_own(self.old.container(value)) && !self.old.is_written_as_rival(value) {
-            self.draft.identify(id, self.found.old.replayed_identity(value));
-        }
+        let needs_identity = !self.is_own(self.old.container(value)) && !self.old.is_written_as_rival(value);
+        let identity = needs_identity.then(|| self.identify(id, value, anchor));
+        self.placement.record(position, anchor, id, identity);
         id
+    }
+
+    /// Gives the insertion `id` the identity of an old element, and returns that.
+    fn identify(&mut self, id: Id, value: Serial, anchor: Anchor) -> Digest {
+        let identity = self.found.old.replayed_identity(value);
+        let follows_anchor = || {
+            let (Some(neighbour), Some(shape)) = (anchor.identity, self.old.first_shape(value)) else { return false };
+            identity == Digest::following(neighbour, shape, 0)
+        };
+
+        if self.stated_identities >= STATED_IDENTITIES_MAX && !self.change.keeps_receipt && follows_anchor() {
+            self.draft.identify_by_neighbour(id);
+        } else {
+            self.draft.identify(id, identity);
+            self.stated_identities += 1;
+        }
+        identity
     }
 
     fn write(&mut self, value: Serial, target: Target) -> Id {
@@ -307,7 +329,7 @@ impl<'a> Translation<'a> {
 
         let anchor = self.placement.anchor(marker, list, &mut self.found);
         let id = self.draft.move_element(&insertions, &markers, anchor.target());
-        self.placement.record(marker, anchor, id);
+        self.placement.record(marker, anchor, id, None);
     }
 
     fn increment(&mut self, counter: Serial, by: i64) {
@@ -380,7 +402,7 @@ impl<'a> Translation<'a> {
                 && let Some(anchor) = anchor.take()
             {
                 self.draft.identify(id, old.identity(slot));
-                self.placement.record(slot, anchor, id);
+                self.placement.record(slot, anchor, id, Some(old.identity(slot)));
                 target.key = OpKey::Element(id);
             }
         }

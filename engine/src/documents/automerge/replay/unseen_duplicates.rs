@@ -9,22 +9,18 @@
 //! | Both attempts are | What finds the duplicate |
 //! |---|---|
 //! | in the log after the snapshot of the present document | [`KnownDuplicates::add_those_of`] |
-//! | in the log that a branch was read from | [`KnownDuplicates::search_log`] |
+//! | in the log that a branch was read from | the same search, in a document that is built from that log |
 //! | in the old log of a late change | [`in_old_log`] |
 //! | in no log together, because the cluster has trimmed the second | [`by_identity`] |
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-
 use super::counterparts::Counterparts;
 use super::old_log::LateChange;
-use crate::documents::Document;
 use crate::documents::automerge::corrections;
-use crate::documents::automerge::document::AutomergeDocument;
-use crate::documents::automerge::format::{Id, links, unbased_request};
+use crate::documents::automerge::format::{Id, links};
 use crate::documents::automerge::read::Shown;
-use crate::documents::automerge::state::{Built, DocumentState};
+use crate::documents::automerge::state::DocumentState;
 use crate::documents::automerge::trees::{Datum, Flag, Serial, Serials, TreeRef};
 
 /// The [duplicates](corrections::duplicates()) of each value that has any.
@@ -36,21 +32,6 @@ impl KnownDuplicates {
         let mut duplicates = Self::default();
         duplicates.add_those_of(state);
         duplicates
-    }
-
-    /// Searches the merge of a client's version, without its branch, and the changes that it lacks. The present
-    /// document does not suffice, because its snapshot may replace both attempts.
-    pub(super) fn search_log(&mut self, version: &mut AutomergeDocument, unseen: &[Bytes]) {
-        if !has_second_attempt(version.built.state(), unseen) {
-            return;
-        }
-
-        let trunk = version.built.source().rebuilt(|header| !links::is_branch_actor(&header.actor.0));
-        let Ok((source, state)) = trunk else { return };
-        let mut merged = AutomergeDocument::from_built(Built::with_state(source, state));
-        if merged.apply(unseen).is_ok() {
-            self.add_those_of(merged.built.state());
-        }
     }
 
     pub(super) fn add_those_of(&mut self, state: &DocumentState) {
@@ -143,12 +124,4 @@ fn is_outside_old_log(id: Id, found: &Counterparts<'_>) -> bool {
 
 fn is_unedited(tree: TreeRef<'_>, value: Serial) -> bool {
     Some(Shown::new(tree, &[value]).shape()) == tree.first_shape(value)
-}
-
-/// Whether one of the `unseen` changes carries out a request that the version or another of them has too. The replays
-/// of a branch do not count, since their elements unite.
-fn has_second_attempt(version: &DocumentState, unseen: &[Bytes]) -> bool {
-    let mut requests = unseen.iter().filter_map(|chunk| unbased_request(chunk));
-    let mut earlier = BTreeSet::new();
-    requests.any(|request| version.receipts.attempts_of(&request) > 0 || !earlier.insert(request.hashes()))
 }

@@ -38,7 +38,7 @@ pub(crate) struct Draft<'a> {
 }
 
 /// The operations of a change, before its author is chosen.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Drafted {
     written: Written,
     life: Option<NewLife>,
@@ -139,6 +139,11 @@ impl<'a> Draft<'a> {
     pub(crate) fn identify(&mut self, insertion: Id, identity: Digest) {
         self.drafted.has_insertions = true;
         self.drafted.written.role(insertion, OpRole::Identity(identity));
+    }
+
+    /// Gives an insertion the identity that a PUT derives from its left neighbour, which takes no bytes.
+    pub(crate) fn identify_by_neighbour(&mut self, insertion: Id) {
+        self.drafted.written.role(insertion, OpRole::Follows(0));
     }
 
     /// Returns the id of the new position, which replaces the element's `markers`.
@@ -297,6 +302,13 @@ impl Drafted {
     /// A silent change that only stores a receipt.
     pub(crate) fn key_record(state: &DocumentState, receipt: Receipt) -> Self {
         Self { receipt: Some(receipt), ..Self::new(Written::new(first_id(state))) }
+    }
+
+    /// A silent change that only [carries](Drafted::carry) a text.
+    pub(crate) fn carrier(state: &DocumentState, text: &str) -> Self {
+        let mut carrier = Self::new(Written::new(first_id(state)));
+        carrier.carry(text);
+        carrier.into_correction()
     }
 
     pub(crate) const fn set_receipt(&mut self, receipt: Receipt) {

@@ -27,6 +27,8 @@ pub struct Plan {
     /// The idempotency key. It includes the hash of the edit, so that the engine need not compute that again.
     key: Option<IdempotencyKey>,
     found: PlannedOperations,
+    /// The texts that a replay has no room to carry. Each needs a change of its own, right after the replay.
+    carried_parts: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -49,15 +51,27 @@ pub(crate) struct PlannedEdit {
 
 impl Plan {
     pub(crate) fn from_creation(by: Signature<'_>, edit: &Edit) -> Self {
-        Self { key: None, found: PlannedOperations::Creation(creation(by, edit).map(Cow::into_owned)) }
+        Self::new(None, PlannedOperations::Creation(creation(by, edit).map(Cow::into_owned)))
     }
 
     pub(crate) const fn from_edit(key: Option<IdempotencyKey>, edit: PlannedEdit) -> Self {
-        Self { key, found: PlannedOperations::Edit(edit) }
+        Self::new(key, PlannedOperations::Edit(edit))
     }
 
     pub(crate) const fn from_draft(drafted: Drafted) -> Self {
-        Self { key: None, found: PlannedOperations::Drafted(drafted) }
+        Self::new(None, PlannedOperations::Drafted(drafted))
+    }
+
+    const fn new(key: Option<IdempotencyKey>, found: PlannedOperations) -> Self {
+        Self { key, found, carried_parts: Vec::new() }
+    }
+
+    pub(crate) fn with_carried_parts(self, carried_parts: Vec<String>) -> Self {
+        Self { carried_parts, ..self }
+    }
+
+    pub(crate) fn carried_parts(&self) -> &[String] {
+        &self.carried_parts
     }
 
     pub(crate) const fn key(&self) -> Option<IdempotencyKey> {

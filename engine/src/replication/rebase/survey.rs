@@ -1,0 +1,279 @@
+//! Reads a log backwards from snapshot to snapshot, in pages, and builds versions from it.
+//!
+//! A survey keeps a summary of each change, and no operations. It reads each row once, and then again only the rows
+//! that a version or a branch consists of. Its memory thus depends on the document and on the number of changes, and
+//! not on their size.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::api::{EditError, VERSION_BYTES_MAX};
+use crate::documents::replay::branch::ChangeSummary;
+use crate::documents::{AutomergeDocument, ChangeHeader, Document, Log, NotApplied, Page, Quarantine};
+use crate::identity::ChangeHash;
+use crate::knob;
+use crate::replication::readers::stored_document::{Scan, StoredDocument};
+use crate::replication::store::base::Base;
+use crate::replication::store::decode::{Chunks, log_at, read_from};
+use crate::replication::store::records::{Snapshot, StoredChange, changes_between};
+
+const PAGE_BYTES: usize = 1 << 20;
+/// A version that is being built drops its encoded changes once they fill this many pages.
+const HELD_PAGES_MAX: usize = 4;
+
+/// The rows of a log. A read fails with [`EditError::Busy`] if a trim or a rebuild has just replaced them.
+#[derive(Clone, Copy)]
+pub(super) struct LogRows<'a> {
+    pub(super) document: &'a StoredDocument,
+    pub(super) scan: Scan<'a>,
+}
+
+/// A change of the log, without its operations.
+#[derive(Debug)]
+pub(super) struct SummarisedChange {
+    /// Its index in the log.
+    pub(super) order: u32,
+    pub(super) summary: ChangeSummary,
+    quarantine: Option<Quarantine>,
+    /// Its encoded size.
+    pub(super) bytes: usize,
+}
+
+/// The end of a log, which grows towards its beginning.
+pub(super) struct LogSurvey<'a> {
+    rows: LogRows<'a>,
+    /// The snapshots that it has not reached, the latest last. `None` once it has the whole log.
+    earlier: Option<Vec<Snapshot>>,
+    changes: VecDeque<SummarisedChange>,
+    has_fitted: bool,
+}
+
+/// The log from one snapshot on, or the whole log.
+pub(super) struct LogTail<'a> {
+    pub(super) rows: LogRows<'a>,
+    snapshot: Option<Snapshot>,
+    /// Only the whole log has its base snapshot.
+    base: Option<Snapshot>,
+    pub(super) log: Log,
+    pub(super) changes: &'a [SummarisedChange],
+}
+
+impl LogRows<'_> {
+    pub(super) fn summarise(self, orders: Range<u32>) -> Result<Vec<SummarisedChange>, EditError> {
+        let mut changes = Vec::with_capacity(orders.len());
+        let mut next = orders.start;
+        while next < orders.end {
+            for (StoredChange { order, quarantine, chunk, .. }, header) in self.page(next..orders.end)? {
+                let summary = ChangeSummary::new(header, &chunk);
+                changes.push(SummarisedChange { order, summary, quarantine, bytes: chunk.len() });
+                next = order + 1;
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Reads the operations of summarised changes again. They must be in the order of the log.
+    pub(super) fn load(self, changes: &[&SummarisedChange]) -> Result<Vec<StoredChange>, EditError> {
+        let mut loaded = Vec::with_capacity(changes.len());
+        for run in changes.chunk_by(|change, next| change.order + 1 == next.order) {
+            let end = run[run.len() - 1].order + 1;
+            while let Some(first) = changes.get(loaded.len()).filter(|first| first.order < end) {
+                for (change, header) in self.page(first.order..end)? {
+                    if header.hash != changes[loaded.len()].summary.header.hash {
+                        return Err(EditError::Busy);
+                    }
+                    loaded.push(change);
+                }
+            }
+        }
+        Ok(loaded)
+    }
+
+    /// The first changes of a range: at least one, and about a page.
+    fn page(self, orders: Range<u32>) -> Result<impl Iterator<Item = (StoredChange, ChangeHeader)>, EditError> {
+        let rows = (self.scan)(&changes_between(&self.document.key, orders.start, orders.end, page_bytes()));
+        match rows.and_then(|rows| read_from::<AutomergeDocument>(&rows, orders.start)) {
+            Some((changes, headers)) if !changes.is_empty() => Ok(changes.into_iter().zip(headers)),
+            Some(_) | None => Err(EditError::Busy),
+        }
+    }
+
+    fn base_snapshot(self, genesis: &ChangeHash) -> Result<Option<Snapshot>, EditError> {
+        let orders = self.document.record.as_ref().map_or(0..0, |record| record.base.rows());
+        if orders.is_empty() {
+            return Ok(None);
+        }
+
+        let rows = (self.scan)(&changes_between(&self.document.key, orders.start, orders.end, usize::MAX));
+        let base = rows.and_then(|rows| Base::split(&rows, genesis).0).ok_or(EditError::Busy)?;
+        Ok(Some(base.snapshot))
+    }
+
+    /// The snapshots at which a load may begin, the latest last.
+    fn snapshots(self) -> Vec<Snapshot> {
+        let StoredDocument { key, record: Some(record), may_have_snapshot: true, .. } = self.document else {
+            return Vec::new();
+        };
+        let rows = (self.scan)(&Snapshot::query_all(key)).unwrap_or_default();
+        Snapshot::all_usable::<AutomergeDocument>(key, &rows, record)
+    }
+}
+
+impl<'a> LogSurvey<'a> {
+    pub(super) fn new(rows: LogRows<'a>) -> Self {
+        Self { rows, earlier: Some(rows.snapshots()), changes: VecDeque::new(), has_fitted: false }
+    }
+
+    /// Searches the log after each snapshot, the latest first, and then the whole log.
+    pub(super) fn find<T>(
+        mut self,
+        search: impl Fn(&LogTail<'_>) -> Result<Option<T>, EditError>,
+    ) -> Result<Option<T>, EditError> {
+        let genesis = AutomergeDocument::genesis_hash(&self.rows.document.id);
+        while let Some(earlier) = &mut self.earlier {
+            let snapshot = earlier.pop();
+            let mut base = None;
+            if snapshot.is_none() {
+                self.earlier = None;
+                base = self.rows.base_snapshot(&genesis)?;
+            }
+
+            let start = snapshot.as_ref().or(base.as_ref());
+            self.extend_to(start.map_or(0, |start| start.cut.changes()))?;
+            let Some(log) = self.log_from(log_at(&genesis, start)) else { continue };
+            self.has_fitted = true;
+
+            let tail = LogTail { rows: self.rows, snapshot, base, log, changes: self.changes.make_contiguous() };
+            if let Some(found) = search(&tail)? {
+                return Ok(Some(found));
+            }
+        }
+        if self.has_fitted { Ok(None) } else { Err(EditError::Busy) }
+    }
+
+    fn extend_to(&mut self, start: u32) -> Result<(), EditError> {
+        let end = self.changes.front().map_or(self.rows.document.changes(), |first| first.order);
+        for change in self.rows.summarise(start..end)?.into_iter().rev() {
+            self.changes.push_front(change);
+        }
+        Ok(())
+    }
+
+    /// Appends the changes to the log at their start. Returns `None` if one depends on a change before that.
+    fn log_from(&self, mut log: Log) -> Option<Log> {
+        for SummarisedChange { summary: ChangeSummary { header, .. }, quarantine, .. } in &self.changes {
+            if log.contains(&header.hash) || !log.knows_all(&header.deps) {
+                return None;
+            }
+            log.push(header, *quarantine);
+        }
+
+        let document = self.rows.document;
+        (document.record.is_none() || log.heads() == document.heads()).then_some(log)
+    }
+}
+
+impl LogTail<'_> {
+    /// The snapshot or base snapshot that its changes follow.
+    pub(super) fn start(&self) -> Option<&Snapshot> {
+        self.snapshot.as_ref().or(self.base.as_ref())
+    }
+
+    /// The changes outside quarantine. The descendants of a quarantined change are quarantined too.
+    pub(super) fn applied(&self) -> Vec<&SummarisedChange> {
+        self.changes.iter().filter(|change| self.log.quarantined(change.order as usize).is_none()).collect()
+    }
+
+    /// Builds the version with these changes, which must include their ancestors after the start. Returns `None` if
+    /// they do not apply there.
+    pub(super) fn build(&self, changes: &[&SummarisedChange]) -> Result<Option<AutomergeDocument>, EditError> {
+        let pages = pages_of(changes);
+        let mut pinned = BTreeSet::new();
+        while pages.len() > 1 {
+            match self.apply_pages(&pages, &pinned)? {
+                Ok(document) => return Ok(Some(document)),
+                Err(NotApplied::Pruned(needed)) if !needed.is_subset(&pinned) => pinned.extend(needed),
+                Err(NotApplied::Pruned(_) | NotApplied::Invalid) => break,
+            }
+        }
+
+        // Only all changes at once can show which of them is invalid.
+        if changes.iter().map(|change| change.bytes).sum::<usize>() > VERSION_BYTES_MAX {
+            return Ok(None);
+        }
+        Ok(self.apply_at_once(&self.rows.load(changes)?))
+    }
+
+    /// Keeps the `pinned` versions, besides those that later pages build on.
+    fn apply_pages(
+        &self,
+        pages: &[&[&SummarisedChange]],
+        pinned: &BTreeSet<ChangeHash>,
+    ) -> Result<Result<AutomergeDocument, NotApplied>, EditError> {
+        let Some(mut document) = self.apply_at_once(&[]) else { return Ok(Err(NotApplied::Invalid)) };
+        for (number, (page, mut awaited)) in pages.iter().zip(awaited_after_each(pages)).enumerate() {
+            let changes: Vec<Bytes> = self.rows.load(page)?.into_iter().map(|change| change.chunk).collect();
+            awaited.extend(pinned);
+            let is_last = number + 1 == pages.len();
+
+            let applied = document.apply_page(Page { changes: &changes, awaited: &awaited, is_last });
+            let compacted = applied.and_then(|mut document| {
+                document.checkpoint(&awaited, if is_last { usize::MAX } else { HELD_PAGES_MAX * page_bytes() })?;
+                Ok(document)
+            });
+            document = match compacted {
+                Ok(document) => document,
+                Err(why) => return Ok(Err(why)),
+            };
+        }
+        Ok(Ok(document))
+    }
+
+    fn apply_at_once(&self, changes: &[StoredChange]) -> Option<AutomergeDocument> {
+        let LogRows { document, scan } = self.rows;
+        let chunks = Chunks::new(changes.iter(), document.record.as_ref()?.verified);
+        let trial = chunks.load(&document.id, self.snapshot.as_ref(), self.base.as_ref(), &document.image(scan));
+        Some(trial.ok()?.document)
+    }
+}
+
+fn page_bytes() -> usize {
+    knob!("rebase_page_bytes", PAGE_BYTES)
+}
+
+fn pages_of<'a>(mut changes: &'a [&'a SummarisedChange]) -> Vec<&'a [&'a SummarisedChange]> {
+    let mut pages = Vec::new();
+    while !changes.is_empty() {
+        let mut bytes = 0;
+        let last = changes.iter().position(|change| {
+            bytes += change.bytes;
+            bytes >= page_bytes()
+        });
+        let (page, later) = changes.split_at(last.map_or(changes.len(), |last| last + 1));
+        pages.push(page);
+        changes = later;
+    }
+    pages
+}
+
+/// For each page, the changes up to its end on which a later page depends.
+fn awaited_after_each(pages: &[&[&SummarisedChange]]) -> impl Iterator<Item = BTreeSet<ChangeHash>> {
+    let mut last_pages: BTreeMap<ChangeHash, usize> = BTreeMap::new();
+    for (number, page) in pages.iter().enumerate() {
+        last_pages.extend(page.iter().flat_map(|change| &change.summary.header.deps).map(|dep| (*dep, number)));
+    }
+
+    // The dependencies before the first page are awaited from the beginning.
+    let mut awaited: BTreeSet<ChangeHash> = last_pages.keys().copied().collect();
+    for change in pages.iter().copied().flatten() {
+        awaited.remove(&change.summary.header.hash);
+    }
+
+    pages.iter().enumerate().map(move |(number, page)| {
+        awaited.extend(page.iter().map(|change| change.summary.header.hash));
+        awaited.retain(|change| last_pages.get(change).is_some_and(|last| *last > number));
+        awaited.clone()
+    })
+}

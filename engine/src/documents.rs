@@ -617,6 +617,15 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         Ok(None)
     }
 
+    /// Like [`Document::checkpoint`], however few changes it replaces.
+    ///
+    /// # Errors
+    /// If the document is unusable, and must be rebuilt from its log.
+    #[doc(hidden)]
+    fn force_checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>) -> Result<Option<Bytes>, NotApplied> {
+        self.checkpoint(awaited, 0)
+    }
+
     /// The document at a [checkpoint](Document::checkpoint) that this release has made after the snapshot. `None` for
     /// any other bytes, and if the checkpoint has dropped values that were live after one of the `needed` changes.
     #[doc(hidden)]

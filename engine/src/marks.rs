@@ -186,6 +186,7 @@ marks! {
     "late change found replayed": "a second holder of a late change adds nothing",
     "replayed for another author": "a late change does not need its author",
     "replay paused": "a long replay continues after each commit",
+    "old log read in windows": "a long replay needs memory for the document, not for its history",
     "late move replayed": "a late move finds its element",
     "predecessor removed": "an insertion follows its nearest surviving predecessor",
     "late insertion unites": "equal insertions of both sides are one element",

@@ -106,6 +106,8 @@ mod retention;
 mod store;
 
 pub use self::leaf::Transfer;
+#[doc(hidden)]
+pub use self::leaf::check::Checked;
 pub use self::leaf::check::Rejection;
 pub use self::leaf::discard::Discard;
 pub use self::leaf::export::{Export, Holding};

@@ -15,7 +15,7 @@ use super::retention::first_sync::Newcomer;
 use super::store::base::Rank;
 use super::store::countdowns::{Countdown, Countdowns};
 use super::store::decode::{Chunks, StoredLog};
-use super::store::meta::{DAMAGED, KEPT, NEWCOMER, PURGED, TRIMMED, UNPLACED};
+use super::store::meta::{COPYING, DAMAGED, KEPT, NEWCOMER, PURGED, TRIMMED, UNPLACED};
 use super::store::outbox::ActorRange;
 use super::store::records::{
     DocKey, DocumentRecord, Image, NODE, NodeRecord, SNAPSHOTS, Snapshot, StoredChange, change_key, decode, encode,
@@ -102,7 +102,7 @@ pub fn salvage<E>(
         found(Salvaged::Certain(ArchiveEntry::Cluster(ClusterIdentity { id: node.cluster, secret: node.secret })))?;
     }
 
-    for prefix in [TRIMMED, PURGED, UNPLACED, KEPT] {
+    for prefix in [TRIMMED, PURGED, UNPLACED, COPYING, KEPT] {
         let mut rows = RowCursor::new(scan, Table::Meta, prefix);
         while let Some((key, value)) = rows.next_if(|_| true)? {
             found(Salvaged::Certain(ArchiveEntry::Meta(key, value)))?;

@@ -47,6 +47,7 @@ use self::discard::{BegunDiscard, Discard};
 use super::open::Documents;
 use super::open::queue::Cause;
 use super::open::rewrite::Clearance;
+use super::readers::long_logs::LongLogs;
 use super::readers::stored_document::{StoredDocument, Unsent};
 use super::recovery::{Recovery, RecoveryContext};
 use super::retention::actors::number_of;
@@ -90,7 +91,7 @@ pub enum Transfer {
     Relist(u64, Vec<Write>),
 }
 
-/// The unsent changes of a leaf. On a server it stays empty.
+/// The unsent changes of a leaf. A server has none.
 #[derive(Debug, Default)]
 pub(crate) struct Leaf {
     unsent: BTreeMap<DocumentId, Unsent>,
@@ -98,6 +99,8 @@ pub(crate) struct Leaf {
     undo: VecDeque<(DocumentId, Option<Unsent>)>,
     /// The discards that wait until their documents are quiet.
     discards: BTreeMap<Ticket, Discard>,
+    /// Both ends of a sync use this.
+    pub(crate) long_logs: LongLogs,
 }
 
 impl Leaf {
@@ -141,6 +144,7 @@ impl Leaf {
             key,
             record,
             may_have_snapshot,
+            long_logs: self.long_logs.clone(),
             is_damaged: store.index().is_hidden(&key),
         }
     }
@@ -213,10 +217,10 @@ impl Leaf {
     }
 
     /// Runs [`Transfer::Discard`], as a rebuild that leaves no log.
-    pub(crate) fn discard(
+    pub(crate) fn discard<D: Document>(
         &mut self,
-        cx: &mut RecoveryContext<'_, impl Document>,
-        recovery: &mut Recovery,
+        cx: &mut RecoveryContext<'_, D>,
+        recovery: &mut Recovery<D>,
         key: DocKey,
         ticket: Ticket,
     ) {
@@ -228,10 +232,10 @@ impl Leaf {
     }
 
     /// Runs [`Transfer::Forget`].
-    pub(crate) fn forget(
+    pub(crate) fn forget<D: Document>(
         &mut self,
-        cx: &mut RecoveryContext<'_, impl Document>,
-        recovery: &mut Recovery,
+        cx: &mut RecoveryContext<'_, D>,
+        recovery: &mut Recovery<D>,
         key: DocKey,
         ticket: Ticket,
         expected: Option<Etag>,
@@ -255,9 +259,9 @@ impl Leaf {
 }
 
 /// Runs [`Transfer::Recreate`].
-pub(crate) fn recreate(
-    cx: &mut RecoveryContext<'_, impl Document>,
-    recovery: &mut Recovery,
+pub(crate) fn recreate<D: Document>(
+    cx: &mut RecoveryContext<'_, D>,
+    recovery: &mut Recovery<D>,
     key: DocKey,
     ticket: Ticket,
     creator: &Actor,

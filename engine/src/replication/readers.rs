@@ -9,11 +9,13 @@
 //! | [`history`] | the list of a document's changes | the engine |
 //! | [`version`] | a document's earlier value | the engine |
 //! | [`stored_document`] | a log and its content, for the parts `rebase` and `leaf` | the driver, on any thread |
+//! | [`long_logs`] | the same for a long log, of which it remembers what it has read | the driver, on any thread |
 //! | [`automerge_file`] | a document as a file for the Automerge library | the driver, on any thread |
 
 pub(crate) mod ancestors;
 pub(crate) mod automerge_file;
 pub(crate) mod history;
+pub(crate) mod long_logs;
 mod missing;
 pub(crate) mod serve;
 pub(crate) mod stored_document;

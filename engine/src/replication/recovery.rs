@@ -29,14 +29,14 @@
 //!    A's base snapshot.
 //! 2. On A, `engine::retention::diverged` sends B the [rank](super::store::base) of that base snapshot. B has none,
 //!    which ranks lowest, so B fetches A's. If a repair of B's own fetches it first, these two steps do not occur.
-//! 3. On B, [`late`] receives that base snapshot, which may come in several pieces, and queues a [`rebuild`]: a job
-//!    that makes a new log, which begins at the base snapshot and leaves `x` out.
+//! 3. On B, [`late`] receives that base snapshot, which may come in several pieces, and queues a [`rebuild`], which
+//!    makes a new log, which begins at the base snapshot and leaves `x` out.
 //! 4. One batch stores the new log, [keeps](kept) the old log, and adds a *pending* entry that describes what was [left
-//!    out](left_out). A crash loses none of the three.
+//!    out](left_out). A crash loses none of the three. Of a long old log, earlier batches have [copied](copies) most.
 //! 5. B runs a *full sync*, a repair that leaves no document out, with each connected peer. That brings change 5, and
 //!    `engine::retention` then starts the next step. Requests for the document [wait](replay_waits) meanwhile. If the
 //!    syncs take more than three seconds, such a request starts the next step early.
-//! 6. [`unplaced`] loads the old log, and B *replays* `x`: it writes a new change `x'` with the same effect on the
+//! 6. [`unplaced`] reads the old log, and B *replays* `x`: it writes a new change `x'` with the same effect on the
 //!    present document. [`replay`](crate::documents::replay) in `documents::automerge` computes `x'`, which is stored
 //!    and pushed like any other change.
 //! 7. Once `x'` is durable, the entry and the old log are removed. If a part of `x` [cannot be
@@ -68,6 +68,7 @@
 //! [`Engine::place`](crate::Engine::place). In step 7, it moves an unplaced edit to its refused changes.
 //! `server/domain/src/leaves.rs` follows these steps.
 
+mod copies;
 pub(crate) mod damage;
 pub(crate) mod dropped;
 pub(crate) mod kept;
@@ -79,13 +80,12 @@ mod replay_waits;
 pub(crate) mod scrub;
 pub(crate) mod unplaced;
 
-use bytes::Bytes;
-
+use self::copies::Copies;
 use self::damage::Healing;
 pub(crate) use self::damage::RowCounts;
 use self::dropped::DroppedChanges;
 use self::late::Bases;
-use self::rebuild::{Rebuild, Rebuilds, Rebuilt};
+use self::rebuild::{CopiedPage, Rebuild, Rebuilds, Rebuilt};
 use self::scrub::Scrub;
 use self::unplaced::UnplacedEdits;
 use super::open::Documents;
@@ -96,7 +96,7 @@ use super::retention::purge::Dropped;
 use super::store::Store;
 use super::store::batch::{Completion, RecordRemoval};
 use super::store::records::{Corrupt, DocKey};
-use crate::api::{Etag, LoadId};
+use crate::api::Etag;
 use crate::causal::Dot;
 use crate::documents::{Actor, Document, DocumentId};
 use crate::retention::HistoryStatus;
@@ -105,15 +105,24 @@ use crate::time::Instant;
 
 /// Each field is a part with private state. A step that involves several parts is a method here.
 ///
-/// The replica routes completions, tasks and queries straight to the three visible parts.
-#[derive(Debug, Default)]
-pub(crate) struct Recovery {
+/// The replica routes completions, tasks and queries straight to the visible parts.
+#[derive(Debug)]
+pub(crate) struct Recovery<D> {
     bases: Bases,
-    rebuilds: Rebuilds,
+    rebuilds: Rebuilds<D>,
     dropped: DroppedChanges,
+    pub(crate) copies: Copies,
     pub(crate) unplaced: UnplacedEdits,
     pub(crate) healing: Healing,
     pub(crate) scrub: Scrub,
+}
+
+/// The parts that a start reads from storage.
+#[derive(Debug, Default)]
+pub(crate) struct StoredRecovery {
+    copies: Copies,
+    unplaced: UnplacedEdits,
+    healing: Healing,
 }
 
 /// The lower parts, which recovery borrows while it handles an event.
@@ -123,22 +132,40 @@ pub(crate) struct RecoveryContext<'a, D> {
     pub(crate) retained: &'a mut Retained<D>,
 }
 
-impl Recovery {
+impl StoredRecovery {
     /// Ignores unrelated keys.
     pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         self.unplaced.recover(key, value)?;
+        self.copies.recover(key, value)?;
         self.healing.recover(key, value)
-    }
-
-    /// Restores a damaged row from memory. Ignores unrelated keys.
-    pub(crate) fn rewrite(&self, store: &mut Store, key: &[u8]) {
-        self.unplaced.rewrite(store, key);
-        self.healing.rewrite(store, key);
     }
 
     /// The greatest number among the entries for late edits and for damage.
     pub(crate) fn last_entry_number(&self) -> Option<u64> {
-        self.unplaced.last_number().max(self.healing.last_number())
+        self.unplaced.last_number().max(self.healing.last_number()).max(self.copies.last_number())
+    }
+
+    pub(crate) fn open<D: Document>(self) -> Recovery<D> {
+        let Self { mut copies, unplaced, healing } = self;
+        copies.spare(unplaced.log_numbers());
+        Recovery {
+            bases: Bases::default(),
+            rebuilds: Rebuilds::new(),
+            dropped: DroppedChanges::default(),
+            copies,
+            unplaced,
+            healing,
+            scrub: Scrub::default(),
+        }
+    }
+}
+
+impl<D: Document> Recovery<D> {
+    /// Restores a damaged row from memory. Ignores unrelated keys.
+    pub(crate) fn rewrite(&self, store: &mut Store, key: &[u8]) {
+        self.unplaced.rewrite(store, key);
+        self.copies.rewrite(store, key);
+        self.healing.rewrite(store, key);
     }
 
     pub(crate) fn add_status(&self, status: HistoryStatus) -> HistoryStatus {
@@ -159,7 +186,7 @@ impl Recovery {
     /// Takes a part of a peer's base snapshot. A base snapshot with a purged actor is refused.
     pub(crate) fn admit_part(
         &mut self,
-        cx: &mut RecoveryContext<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, D>,
         key: DocKey,
         incoming: &Incoming,
         stats: &mut Stats,
@@ -172,7 +199,7 @@ impl Recovery {
     /// Refuses a change of a purged actor, and tells its sender of the purge.
     pub(crate) fn refuse_purged(
         &mut self,
-        cx: &mut RecoveryContext<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, D>,
         key: DocKey,
         actor: &Actor,
         incoming: &Incoming,
@@ -187,33 +214,64 @@ impl Recovery {
     }
 
     /// Starts the rebuild of a damaged log.
-    pub(crate) fn start_salvage(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
+    pub(crate) fn start_salvage(&mut self, cx: &mut RecoveryContext<'_, D>, key: DocKey) {
         damage::start_salvage(cx, &mut self.rebuilds, key);
     }
 
-    pub(crate) fn start_rebuild(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, cause: Cause) {
+    pub(crate) fn start_rebuild(&mut self, cx: &mut RecoveryContext<'_, D>, key: DocKey, cause: Cause) {
         self.rebuilds.start(cx, key, cause);
     }
 
-    /// Returns the job that rebuilds the log.
+    /// Returns the job for a page of the log that is being rebuilt.
     pub(crate) fn on_rebuild_loaded(
         &mut self,
-        cx: &RecoveryContext<'_, impl Document>,
+        cx: &RecoveryContext<'_, D>,
         key: DocKey,
-        load: LoadId,
-        rows: Vec<(Bytes, Bytes)>,
         now: Instant,
-    ) -> Option<Rebuild> {
-        self.rebuilds.on_loaded(cx, key, load, rows, now)
+    ) -> Box<Rebuild<D>> {
+        self.rebuilds.on_loaded(cx, key, now)
     }
 
-    /// The load of a rebuild has failed.
-    pub(crate) fn end_rebuild_load(&mut self, load: LoadId) -> Cause {
-        self.rebuilds.end_load(load)
+    /// Loads the next page of a rebuild. If the last one is to be kept, that waits until its copy is durable.
+    pub(crate) fn continue_rebuild(
+        &mut self,
+        cx: &mut RecoveryContext<'_, D>,
+        key: DocKey,
+        mut rebuild: Box<Rebuild<D>>,
+        page: Option<CopiedPage>,
+    ) {
+        let Some(CopiedPage { rows, first, values }) = page else { return self.rebuilds.load(cx, rebuild) };
+        let number = *rebuild.copy.get_or_insert_with(|| {
+            let number = cx.retained.next_entry_number();
+            self.copies.begin(cx.store, number, rows);
+            number
+        });
+        cx.store.extend(kept::writes(number, first, values));
+        cx.store.then(Completion::Copied { key });
+        self.rebuilds.wait(rebuild);
+    }
+
+    pub(crate) fn on_page_copied(&mut self, cx: &mut RecoveryContext<'_, D>, key: DocKey) {
+        let rebuild = self.rebuilds.take(&key);
+        self.rebuilds.load(cx, rebuild);
+    }
+
+    /// Takes the rebuild whose load or batch has failed.
+    pub(crate) fn take_rebuild(&mut self, key: &DocKey) -> Box<Rebuild<D>> {
+        self.rebuilds.take(key)
+    }
+
+    /// Unblocks the document of a rebuild that cannot go on. It still has its old log.
+    pub(crate) fn abandon_rebuild(&mut self, cx: &mut RecoveryContext<'_, D>, key: DocKey, rebuild: &Rebuild<D>) {
+        cx.open.end_load(&key);
+        cx.store.outbox.fail_item(rebuild.cause.ticket());
+        if let Some(number) = rebuild.copy {
+            self.copies.abandon(cx.store, number);
+        }
     }
 
     /// Removes a document that holds changes of purged actors, or rebuilds it without them.
-    pub(crate) fn drop_purged(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
+    pub(crate) fn drop_purged(&mut self, cx: &mut RecoveryContext<'_, D>, key: DocKey) {
         match cx.retained.drop_purged(cx.store, cx.open, key) {
             Some(Dropped::Whole) => self.healing.end(cx, key),
             Some(Dropped::NeedsRebuild(purged)) => self.rebuilds.start(cx, key, Cause::Purged(purged, None)),
@@ -224,25 +282,28 @@ impl Recovery {
     /// Stores a rebuilt log and its excluded changes in one batch.
     pub(crate) fn commit_rebuild(
         &mut self,
-        cx: &mut RecoveryContext<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, D>,
         key: DocKey,
         id: DocumentId,
-        cause: &Cause,
+        rebuild: &Rebuild<D>,
         mut new: Rebuilt,
     ) {
+        let cause = &rebuild.cause;
+
         // This run's actor may have changes that are not in the new log, and must not use their numbers again.
         if !new.excluded.is_empty() || !new.left_out.late_actors.is_empty() || !matches!(cause, Cause::Base(..)) {
             cx.store.renew_actors();
         }
         if let Some((etag, dots)) = new.left_out.old_state.take() {
-            for (_, header) in &new.excluded {
+            for header in &new.excluded {
                 self.dropped.add(header);
             }
             self.dropped.add_state(etag, dots);
         }
 
-        let clearance = self.account_for_old_log(cx, &id, cause, &mut new);
+        let clearance = self.account_for_old_log(cx, &id, rebuild, &mut new);
         cx.retained.clear(cx.store, cx.open, key, clearance);
+        cx.store.extend(std::mem::take(&mut new.removals));
         cx.store.extend(std::mem::take(&mut new.writes));
 
         match cause {
@@ -269,18 +330,22 @@ impl Recovery {
     /// Adds a pending entry if the new log lacks a write, and returns why the old log may go.
     fn account_for_old_log(
         &mut self,
-        cx: &mut RecoveryContext<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, D>,
         id: &DocumentId,
-        cause: &Cause,
+        rebuild: &Rebuild<D>,
         new: &mut Rebuilt,
     ) -> Clearance {
         if let Some(edits) = new.left_out.edits.take() {
-            return self.unplaced.add(cx, id.clone(), edits, std::mem::take(&mut new.left_out.rows));
+            if let Some(number) = rebuild.copy {
+                Copies::finish(cx.store, number);
+            }
+            let number = rebuild.copy.unwrap_or_else(|| cx.retained.next_entry_number());
+            return self.unplaced.add(cx, number, id.clone(), edits, std::mem::take(&mut new.last_page));
         }
 
         // No replay will record these actors' changes, so causal tokens must stop waiting for them.
         cx.retained.end_actors(cx.store, id.scope(), new.left_out.late_actors.iter().copied());
-        match cause {
+        match rebuild.cause {
             Cause::Base(..) => Clearance::Covered,
             Cause::Purged(..) => Clearance::Purged,
             Cause::Damage(_) => Clearance::Salvaged,

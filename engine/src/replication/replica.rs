@@ -71,7 +71,7 @@ pub(crate) struct Replica<D> {
     /// Trims and purges.
     retained: Retained<D>,
     /// Heals damaged documents, and replays late edits.
-    recovery: Recovery,
+    recovery: Recovery<D>,
     /// On a leaf, the changes that its cluster has not confirmed.
     leaf: Leaf,
     /// The changes that causal tokens wait for.
@@ -113,7 +113,7 @@ impl<D: Document> Replica<D> {
             open: Documents::new(store.limits(), faults),
             readers: Readers::default(),
             retained: retained.open(&mut store, recovery.last_entry_number()),
-            recovery,
+            recovery: recovery.open(),
             leaf,
             store,
             awaited: AwaitedDots::default(),
@@ -132,7 +132,7 @@ impl<D: Document> Replica<D> {
     }
 
     /// The recovery part, and the lower parts that it borrows.
-    fn recovery(&mut self) -> (&mut Recovery, RecoveryContext<'_, D>) {
+    fn recovery(&mut self) -> (&mut Recovery<D>, RecoveryContext<'_, D>) {
         (
             &mut self.recovery,
             RecoveryContext { store: &mut self.store, open: &mut self.open, retained: &mut self.retained },
@@ -202,6 +202,7 @@ impl<D: Document> Replica<D> {
 
     pub(crate) fn forget_recent(&mut self, now: Instant) {
         self.store.forget_recent(now);
+        self.leaf.long_logs.sweep(now);
     }
 
     /// The rank of the document's base snapshot, or the default if it has none. The higher rank wins.

@@ -46,6 +46,7 @@ pub(crate) mod decode;
 pub(crate) mod index;
 pub(crate) mod meta;
 pub(crate) mod outbox;
+pub(crate) mod outline;
 mod possible_conflicts;
 mod recent;
 pub(crate) mod records;

@@ -4,7 +4,7 @@ use knot_engine::marks;
 use knot_testkit::returns::Return;
 use knot_testkit::returns::bases::Route;
 
-use super::returns::{assert_all_merge, bases};
+use super::returns::{assert_all_merge, bases, read_in_parts};
 
 #[test]
 fn all_histories_of_three_edits_merge_alike_if_servers_return_in_turn() {
@@ -51,11 +51,17 @@ fn the_histories_reach_the_marks_of_recovery() {
     assert_all_merge(&Return::ALL, 2, 1_000);
     assert_all_merge(&Return::ALL, 3, 10);
 
-    // Tier 1 reaches these two, which need long histories.
-    let elsewhere = ["replay paused", "both sides trimmed"];
+    // Tier 1 reaches these, which need long histories.
+    let elsewhere = ["replay paused", "old log read in windows", "both sides trimmed"];
     let reached: Vec<&str> = marks::take().iter().map(|(name, _)| name).chain(elsewhere).collect();
     let missed: Vec<_> = marks::RECOVERY.iter().filter(|mark| !reached.contains(&mark.name)).collect();
     assert!(missed.is_empty(), "{missed:?}");
+}
+
+#[test]
+fn some_histories_of_three_edits_merge_alike_in_windows() {
+    read_in_parts(1, 1);
+    assert_all_merge(&Return::ALL, 3, 30);
 }
 
 #[test]

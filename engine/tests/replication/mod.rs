@@ -20,6 +20,8 @@ mod images;
 mod large;
 mod late;
 mod leaves;
+mod long_leaves;
+mod long_returns;
 mod range;
 mod replays;
 mod retention;

@@ -14,6 +14,12 @@ pub(super) fn assert_all_merge(kinds: &[Return], edits: u32, per_mille: u64) {
     assert_chosen_merge(kinds, edits, |_| draw.chance(per_mille));
 }
 
+/// Makes this thread's engines read an old log in pages and windows of these sizes.
+pub(super) fn read_in_parts(page_bytes: u32, window_ops: u32) {
+    let sizes = [("outline_page_bytes", page_bytes), ("old_log_window_ops", window_ops)];
+    knot_engine::knobs::set(sizes.map(|(name, size)| (name.to_owned(), size)).into());
+}
+
 #[test]
 fn elements_that_share_an_identity_merge_alike_after_a_trim() {
     // The target `full` tries these histories with every kind of return.

@@ -35,6 +35,8 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("missing_ranges", &[1, 2], "the ranges of a log that a repair tells apart"),
     knob("rebase_page_bytes", &[1, 500], "one page of the log that an edit with a base reads"),
     knob("carried_part_bytes", &[100, 300], "the part of a branch change that one change carries"),
+    knob("outline_page_bytes", &[1, 500], "one page of a log that is rebuilt, replayed, or read for a leaf"),
+    knob("old_log_window_ops", &[1, 20], "the operations in one window of a replay"),
     knob("archive_page_bytes", &[1, 500], "one page of a backup"),
 ];
 
@@ -45,6 +47,7 @@ pub(crate) const OF_SERVERS: &[Knob] = &[
         &[1000, 2000],
         "one part of a base; level 1 would miss the trims that no longer save a row",
     ),
+    knob("short_log_bytes", &[1, 1000], "the log that each round of a leaf's sync reads again"),
     knob("commit_group", &[1, 2], "the batches in one commit"),
     knob("inputs_at_once", &[1, 2], "the inputs of one queue in one turn"),
     knob("bulk_frame_bytes", &[1, 200], "the size from which a frame waits for the end of a turn"),

@@ -113,7 +113,11 @@ impl Document for AutomergeDocument {
     }
 
     fn checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>, bytes_min: usize) -> Result<Option<Bytes>, NotApplied> {
-        let made = catch_unwind(AssertUnwindSafe(|| self.built.checkpoint(awaited, bytes_min)));
+        if self.built.source().is_checkpoint_due(bytes_min) { self.force_checkpoint(awaited) } else { Ok(None) }
+    }
+
+    fn force_checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>) -> Result<Option<Bytes>, NotApplied> {
+        let made = catch_unwind(AssertUnwindSafe(|| self.built.checkpoint(awaited)));
         let checkpoint = made.map_err(|_panic| NotApplied::Invalid)??;
         self.has_new_image &= checkpoint.is_none();
         Ok(checkpoint)

@@ -1,8 +1,10 @@
 //! Validates a leaf's changes before a server stores them, because a server does not trust a leaf.
 //!
 //! The changes must pass the gate, and then a trial on a copy of the document. The check starts at the latest snapshot,
-//! and reads the whole log only if that fails.
+//! and reads the whole log only if that fails. It reads a [long log](crate::replication::readers::long_logs) in pages,
+//! unless a change may be invalid.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
@@ -10,9 +12,10 @@ use serde_json::Value;
 
 use crate::documents::{
     CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Document, Editor, JSON_NODES_MAX, Judgement, Log, Malformed,
-    Quarantine, judge,
+    NotApplied, Page, Quarantine, judge,
 };
-use crate::identity::NodeId;
+use crate::identity::{ChangeHash, NodeId};
+use crate::replication::readers::long_logs::LongLog;
 use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::store::base::{Base, Fit};
 use crate::replication::store::decode::Chunks;
@@ -49,6 +52,18 @@ pub enum Rejection {
     Invalid(#[from] Quarantine),
 }
 
+/// The result of a check that has accepted a leaf's leading changes.
+#[derive(Debug)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct Checked {
+    /// How many it has checked.
+    pub count: usize,
+    /// The value before them, if the log is long. [`StoredDocument::intact_value`] would then read all of it.
+    pub before: Option<Value>,
+    pub after: Value,
+}
+
 impl StoredDocument {
     /// Runs the gate and a trial without storing anything. Returns how many leading changes it has checked.
     ///
@@ -59,7 +74,7 @@ impl StoredDocument {
         chunks: &[Bytes],
         author: (NodeId, Option<&Editor>),
     ) -> Result<usize, Rejection> {
-        self.checked_value::<D>(scan, chunks, author).map(|(count, _)| count)
+        self.checked_value::<D>(scan, chunks, author).map(|checked| checked.count)
     }
 
     /// Like [`StoredDocument::check`], and also returns the value after the checked changes.
@@ -69,22 +84,57 @@ impl StoredDocument {
         scan: Scan<'_>,
         chunks: &[Bytes],
         (node, user): (NodeId, Option<&Editor>),
-    ) -> Result<(usize, Value), Rejection> {
+    ) -> Result<Checked, Rejection> {
         let changes = self.leading_changes::<D>(chunks, node, user)?;
 
-        // `logs` yields the log after the latest snapshot, if there is one, and then the whole log.
-        let mut rejection = Rejection::Outdated;
-        for scanned in self.logs::<D>(scan) {
-            let is_whole = scanned.snapshot.is_none();
+        let count = changes.len();
+        let check = |scanned| {
             let check = || self.check_against_log::<D>(scan, scanned, &changes);
-            match catch_unwind(AssertUnwindSafe(check)).unwrap_or(Err(Quarantine::Panic.into())) {
-                Ok(value) => return Ok((changes.len(), value)),
-                Err(why) if is_whole => rejection = why,
-                // The changes may need history from before the snapshot, so only the whole log can reject them.
-                Err(_) => {}
+            let after = catch_unwind(AssertUnwindSafe(check)).unwrap_or(Err(Quarantine::Panic.into()))?;
+            Ok(Checked { count, before: None, after })
+        };
+
+        for scanned in self.short_logs::<D>(scan) {
+            let is_whole = scanned.snapshot.is_none();
+            let verdict = check(scanned);
+
+            // The changes may need history from before the snapshot, so only the whole log can reject them.
+            if verdict.is_ok() || is_whole {
+                return verdict;
             }
         }
-        Err(rejection)
+
+        let in_pages = || self.with_long_log::<D, _>(scan, |log| self.check_in_pages::<D>(scan, log, &changes));
+        if let Ok(Some(verdict)) = catch_unwind(AssertUnwindSafe(in_pages)) {
+            return verdict;
+        }
+        check(self.whole_log::<D>(scan).ok_or(Rejection::Outdated)?)
+    }
+
+    /// Like [`Self::check_against_log`] for a long log. Returns `None` if only a trial of the whole log can decide.
+    fn check_in_pages<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        log: &mut LongLog,
+        changes: &[(Bytes, ChangeHeader)],
+    ) -> Option<Result<Checked, Rejection>> {
+        let mut admitted = Vec::new();
+        if let Err(why) = pass_gate(log.outline.log.clone(), None, log.outline.base.as_ref(), changes, &mut admitted) {
+            return Some(Err(why));
+        }
+
+        let parents: BTreeSet<ChangeHash> = changes.iter().flat_map(|(_, header)| &header.deps).copied().collect();
+        let try_changes = |mut document: D| -> Result<_, NotApplied> {
+            let before = document.value();
+            let page = Page { changes: &admitted, awaited: &BTreeSet::new(), is_last: true };
+            Ok((before, document.apply_page(page)?.value()))
+        };
+        let (before, after) = self.with_long_content(scan, log, &parents, try_changes)?;
+
+        if count_nodes(&after) > NODES_MAX.max(count_nodes(&before)) {
+            return Some(Err(Rejection::Limit));
+        }
+        Some(Ok(Checked { count: changes.len(), before: Some(before), after }))
     }
 
     /// Decodes as many changes as one check takes. A leaf may write only with its own actors, and name only its user.

@@ -6,10 +6,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::documents::{Actor, Document};
+use crate::documents::{Actor, Document, Log};
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::store::base::Rank;
+use crate::replication::store::outline::Outline;
+use crate::replication::store::records::DocumentRecord;
 
 /// What a replica holds of a document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +32,14 @@ impl Holding {
     #[must_use]
     pub fn at(heads: Vec<ChangeHash>) -> Self {
         Self { heads, ..Self::default() }
+    }
+
+    /// The log indexes that the holder lacks, and whether the answer [is exact](Export::is_exact). `None` if the log
+    /// cannot tell.
+    fn lacking_in(&self, log: &Log) -> Option<(Vec<u32>, bool)> {
+        let is_exact = log.knows_all(&self.heads);
+        let earlier: &[ChangeHash] = if is_exact { &[] } else { &self.earlier };
+        Some((log.lacking(&[&self.heads, earlier].concat())?, is_exact))
     }
 }
 
@@ -57,8 +67,10 @@ impl StoredDocument {
     /// read.
     pub fn holding<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Holding> {
         let Some(record) = &self.record else { return Some(Holding::default()) };
-        let log = self.logs::<D>(scan).next()?.log;
+        self.with_log::<D, _>(scan, |log| self.holding_of(record, log, node))
+    }
 
+    fn holding_of(&self, record: &DocumentRecord, log: &Log, node: NodeId) -> Holding {
         let is_own = |actor: &&Actor| actor.is_of_leaf(node, &self.id);
         let foreign = log.actors().find(|actor| !is_own(actor));
         let first_own = log.actors().find(is_own);
@@ -69,7 +81,7 @@ impl StoredDocument {
         // The server may not know unsent heads. Offer a sample of older changes, and the heads before the unsent ones.
         let mut earlier = log.landmarks();
         earlier.extend(self.unsent.iter().flat_map(|unsent| &unsent.before));
-        Some(Holding { heads: record.heads.clone(), earlier, actors, base: record.base })
+        Holding { heads: record.heads.clone(), earlier, actors, base: record.base }
     }
 
     /// The sequence number of the actor's latest change, trimmed or not. Zero if it has none.
@@ -77,7 +89,7 @@ impl StoredDocument {
         if self.record.is_none() {
             return Some(0);
         }
-        self.logs::<D>(scan).next().map(|scanned| scanned.log.greatest_seq(actor))
+        self.with_log::<D, _>(scan, |log| log.greatest_seq(actor))
     }
 
     /// The changes that the holder lacks: up to `bytes_max`, plus one change.
@@ -90,18 +102,24 @@ impl StoredDocument {
         }
 
         // Try the log after the latest snapshot first. It cannot answer for a holder that is further behind.
-        let known = [&holding.heads[..], &holding.earlier].concat();
-        for ScannedLog { stored, log, .. } in self.logs::<D>(scan) {
-            let is_exact = log.knows_all(&holding.heads);
-            if let Some(lacking) = log.lacking(if is_exact { &holding.heads } else { &known }) {
+        for ScannedLog { snapshot, stored, log } in self.short_logs::<D>(scan) {
+            if let Some((lacking, is_exact)) = holding.lacking_in(&log) {
                 let changes = stored.changes.into_iter().filter(|change| lacking.binary_search(&change.order).is_ok());
                 let changes = changes.map(|change| (change.order, change.chunk));
                 return Some(Export { is_exact, ..window(changes, bytes_max) });
             }
+            if snapshot.is_none() {
+                return self.export_from(scan, 0, bytes_max);
+            }
         }
 
-        // No log can tell what the holder lacks, so it gets everything.
-        self.export_from(scan, 0, bytes_max)
+        let of_long_log = self.with_outline::<D, _>(scan, |whole| {
+            let (lacking, is_exact) = holding.lacking_in(&whole.log)?;
+            Some(Export { is_exact, ..self.export_outlined::<D>(scan, whole, &lacking, bytes_max)? })
+        });
+
+        // If no log can tell what the holder lacks, it gets everything.
+        of_long_log.or_else(|| self.export_from(scan, 0, bytes_max))
     }
 
     /// About `bytes_max` of the stored changes, starting at position `first`. `None` if there are none, or if they
@@ -109,6 +127,42 @@ impl StoredDocument {
     pub fn export_from(&self, scan: Scan<'_>, first: u32, bytes_max: usize) -> Option<Export> {
         let (changes, next) = self.page(scan, first, bytes_max)?;
         Some(Export { changes, next, is_exact: false })
+    }
+
+    /// Loads the changes with these ascending log indexes, until they exceed `bytes_max`.
+    pub(super) fn export_outlined<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        outline: &Outline,
+        lacking: &[u32],
+        bytes_max: usize,
+    ) -> Option<Export> {
+        let mut export = Export::default();
+        let mut bytes = 0;
+        let mut wanted = Vec::new();
+        for &order in lacking {
+            if bytes > bytes_max {
+                export.next = Some(order);
+                break;
+            }
+            bytes += outline.change(order)?.bytes;
+            wanted.push(order);
+        }
+
+        while let Some((first, last)) = wanted.get(export.changes.len()).zip(wanted.last()) {
+            let page = self.outlined_page::<D>(scan, outline, *first, last + 1)?.into_iter();
+            let changes = page.filter(|change| wanted.binary_search(&change.order).is_ok());
+            export.changes.extend(changes.map(|change| change.chunk));
+        }
+        Some(export)
+    }
+
+    /// Reads the log after the latest snapshot, or else the whole one.
+    fn with_log<D: Document, T>(&self, scan: Scan<'_>, read: impl FnOnce(&Log) -> T) -> Option<T> {
+        match self.short_logs::<D>(scan).next() {
+            Some(scanned) => Some(read(&scanned.log)),
+            None => self.with_outline::<D, T>(scan, |whole| Some(read(&whole.log))),
+        }
     }
 }
 

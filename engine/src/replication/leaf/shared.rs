@@ -16,11 +16,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
+use super::check::Rejection;
 use super::export::{Export, Holding, window};
 use crate::documents::{Cut, Document, Log};
-use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
+use crate::replication::readers::stored_document::{Scan, StoredDocument};
 use crate::replication::store::base::Base;
-use crate::replication::store::decode::{Chunks, StoredLog};
+use crate::replication::store::decode::Chunks;
+use crate::replication::store::outline::Outline;
 use crate::replication::store::records::{Snapshot, StoredChange};
 use crate::time::Wall;
 
@@ -44,7 +46,6 @@ pub enum SharedHistory {
 #[doc(hidden)]
 pub struct SharedLog {
     document: StoredDocument,
-    stored: StoredLog,
     log: Log,
     cut: Cut,
 }
@@ -54,19 +55,20 @@ impl StoredDocument {
     /// returns `None` if that fails.
     #[doc(hidden)]
     pub fn shared_history<D: Document>(&self, scan: Scan<'_>, shared_at: Wall) -> Option<SharedHistory> {
-        let ScannedLog { stored, log, .. } = self.whole_log::<D>(scan)?;
-        let last_before_share = stored.headers.iter().rposition(|header| header.wall <= shared_at);
+        self.with_outline::<D, _>(scan, |whole| Some(self.shared_part(whole, shared_at)))
+    }
+
+    fn shared_part(&self, Outline { changes, log, .. }: &Outline, shared_at: Wall) -> SharedHistory {
+        let last_before_share = changes.iter().rposition(|change| change.header.wall <= shared_at);
 
         // A creation removes nothing, and a stored base snapshot holds only what was left after its changes.
         let earlier_changes = last_before_share.map_or(0, |index| log.start() + index + 1);
         if earlier_changes <= 1 {
-            return Some(SharedHistory::Whole);
+            return SharedHistory::Whole;
         }
 
-        Some(match log.first_clean_cut(earlier_changes) {
-            Some(cut) => SharedHistory::AfterBase(Box::new(SharedLog { document: self.clone(), stored, log, cut })),
-            None => SharedHistory::Withheld,
-        })
+        let Some(cut) = log.first_clean_cut(earlier_changes) else { return SharedHistory::Withheld };
+        SharedHistory::AfterBase(Box::new(SharedLog { document: self.clone(), log: log.clone(), cut }))
     }
 }
 
@@ -82,8 +84,16 @@ impl SharedLog {
     /// the document can have no base snapshot.
     ///
     /// Whatever the holder claims, the result has no change from before the cut.
-    #[must_use]
-    pub fn export<D: Document>(&self, holding: &Holding, resume: Option<u32>, bytes_max: usize) -> Option<Export> {
+    ///
+    /// # Errors
+    /// [`Rejection::Outdated`] if the rows have changed, or cannot be read.
+    pub fn export<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        holding: &Holding,
+        resume: Option<u32>,
+        bytes_max: usize,
+    ) -> Result<Option<Export>, Rejection> {
         let first = resume.unwrap_or(0);
 
         // A holder that has all changes before the cut adopts the base snapshot too, so that its own changes follow the
@@ -91,17 +101,28 @@ impl SharedLog {
         let has_base = holding.base.changes >= self.cut.changes();
         let lacking = if has_base && resume.is_none() { self.lacking_after_cut(holding) } else { None };
 
-        let mut rows = Vec::new();
+        let mut parts = Vec::new();
         if lacking.is_none() && first < CHANGES_OFFSET {
-            let base = catch_unwind(AssertUnwindSafe(|| self.build_base::<D>())).ok()??;
-            rows.extend((0..).zip(base.into_parts()));
+            let (base, before_cut) = self.read::<D, _>(scan, |whole| self.before_cut::<D>(scan, whole))?;
+            let build = || self.build_base::<D>(base.as_ref(), &before_cut);
+            let Ok(Some(base)) = catch_unwind(AssertUnwindSafe(build)) else { return Ok(None) };
+            parts = base.into_parts();
         }
-        for change in self.stored.changes.iter().filter(|change| change.order >= self.cut.changes()) {
-            if lacking.as_ref().is_none_or(|lacking| lacking.binary_search(&change.order).is_ok()) {
-                rows.push((CHANGES_OFFSET + change.order, change.chunk.clone()));
+        let mut export = window((0..).zip(parts).filter(|(position, _)| *position >= first), bytes_max);
+        if export.next.is_some() {
+            return Ok(Some(export));
+        }
+
+        let first_change = self.cut.changes().max(first.saturating_sub(CHANGES_OFFSET));
+        let wanted = lacking.unwrap_or_else(|| (first_change..self.document.changes()).collect());
+        let changes = match bytes_max.checked_sub(export.changes.iter().map(Bytes::len).sum()) {
+            Some(room) => {
+                self.read::<D, _>(scan, |whole| self.document.export_outlined::<D>(scan, whole, &wanted, room))?
             }
-        }
-        Some(window(rows.into_iter().filter(|(position, _)| *position >= first), bytes_max))
+            None => Export { next: wanted.first().copied(), ..Export::default() },
+        };
+        export.changes.extend(changes.changes);
+        Ok(Some(Export { next: changes.next.map(|order| CHANGES_OFFSET + order), ..export }))
     }
 
     /// Whether each of a leaf's changes descends from the whole cut. Any other could revive a removed value.
@@ -124,12 +145,35 @@ impl SharedLog {
         lacking.iter().all(|index| *index >= self.cut.changes()).then_some(lacking)
     }
 
-    fn build_base<D: Document>(&self) -> Option<Base> {
-        let before_cut = |change: &&StoredChange| change.order < self.cut.changes();
-        let verified = self.document.record.as_ref()?.verified;
-        let chunks = Chunks::new(self.stored.changes.iter().filter(before_cut), verified);
+    /// Reads the log again. The cut names changes by their indexes, so all must still be in their rows.
+    fn read<D: Document, T>(&self, scan: Scan<'_>, read: impl FnOnce(&Outline) -> Option<T>) -> Result<T, Rejection> {
+        let is_same = |log: &Log| {
+            let mut indexes = self.log.start()..self.log.len();
+            log.start() == self.log.start() && indexes.all(|index| log.hash(index) == self.log.hash(index))
+        };
+        let result =
+            self.document.with_outline::<D, T>(scan, |whole| if is_same(&whole.log) { read(whole) } else { None });
+        result.ok_or(Rejection::Outdated)
+    }
 
-        let mut trial = chunks.build::<D>(&self.document.id, self.stored.base_snapshot()).ok()?;
+    /// The stored base snapshot, and the changes from there to the cut.
+    fn before_cut<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        whole: &Outline,
+    ) -> Option<(Option<Snapshot>, Vec<StoredChange>)> {
+        let mut changes: Vec<StoredChange> = Vec::new();
+        let mut next = whole.start();
+        while next < self.cut.changes() {
+            changes.extend(self.document.outlined_page::<D>(scan, whole, next, self.cut.changes())?);
+            next = changes.last()?.order + 1;
+        }
+        Some((whole.base_snapshot().cloned(), changes))
+    }
+
+    fn build_base<D: Document>(&self, base: Option<&Snapshot>, before_cut: &[StoredChange]) -> Option<Base> {
+        let chunks = Chunks::new(before_cut.iter(), self.document.record.as_ref()?.verified);
+        let mut trial = chunks.build::<D>(&self.document.id, base).ok()?;
         if !trial.refused.is_empty() {
             return None;
         }

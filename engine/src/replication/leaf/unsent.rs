@@ -14,53 +14,50 @@ use crate::identity::{ChangeHash, NodeId};
 use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::recovery::losers::Losers;
 use crate::replication::store::decode::Chunks;
+use crate::replication::store::outline::Outline;
 
 impl StoredDocument {
     /// The actor of a leaf's first unsent change, if that change creates the document.
     pub fn unsent_creator<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Actor> {
         let before = &self.unsent.as_ref()?.before;
-        let genesis = D::genesis_hash(&self.id);
-        let ScannedLog { stored, log, .. } = self.whole_log::<D>(scan)?;
+        let is_first_edit = |header: &ChangeHeader| {
+            header.seq == 1 && header.kind == ChangeKind::Edit && header.actor.is_of_leaf(node, &self.id)
+        };
 
-        for header in stored.headers {
-            let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
-            if !is_first_edit || !header.actor.is_of_leaf(node, &self.id) {
-                continue;
-            }
-
+        self.with_outline::<D, _>(scan, |Outline { changes, log, .. }| {
             // A creation follows the genesis, or else a tombstone.
-            let creates = match before.as_slice() {
-                [] => header.deps == [genesis],
+            let creates = |header: &ChangeHeader| match before.as_slice() {
+                [] => header.deps == [*log.genesis()],
                 heads => heads.iter().all(|head| log.is_delete(head) && header.deps.contains(head)),
             };
-            if creates {
-                return Some(header.actor);
-            }
-        }
-        None
+            let mut headers = changes.iter().map(|change| &change.header);
+            Some(headers.find(|header| is_first_edit(header) && creates(header)).map(|header| header.actor.clone()))
+        })?
     }
 
     /// The authors of the heads that a leaf's unsent changes follow. `None` if the history cannot be read.
     #[doc(hidden)]
     pub fn authors_before_unsent<D: Document>(&self, scan: Scan<'_>) -> Option<Vec<Actor>> {
         let Some(unsent) = &self.unsent else { return Some(Vec::new()) };
-        let log = self.whole_log::<D>(scan)?.log;
-        unsent.before.iter().map(|head| log.author_of(head).map(|(actor, _)| actor.clone())).collect()
+        self.with_outline::<D, _>(scan, |whole| {
+            unsent.before.iter().map(|head| whole.log.author_of(head).map(|(actor, _)| actor.clone())).collect()
+        })
     }
 
     /// The actor and the sequence number of the leaf's latest change that a server has confirmed. `None` if there is no
     /// such change, or if the history cannot be read.
     #[doc(hidden)]
     pub fn last_confirmed<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<(Actor, u64)> {
-        let log = self.whole_log::<D>(scan)?.log;
-        let own: Vec<&Actor> = log.actors().filter(|actor| actor.is_of_leaf(node, &self.id)).collect();
+        let own: Vec<(Actor, u64)> = self.with_outline::<D, _>(scan, |Outline { log, .. }| {
+            let own = log.actors().filter(|actor| actor.is_of_leaf(node, &self.id));
+            Some(own.map(|actor| (actor.clone(), log.greatest_seq(actor))).collect())
+        })?;
 
         // The unsent changes are the leaf's latest ones.
         let mut unsent = self.unsent.as_ref().map_or(0, |unsent| u64::from(unsent.changes));
-        for actor in own.into_iter().rev() {
-            let changes = log.greatest_seq(actor);
+        for (actor, changes) in own.into_iter().rev() {
             if changes > unsent {
-                return Some((actor.clone(), changes - unsent));
+                return Some((actor, changes - unsent));
             }
             unsent -= changes;
         }
@@ -70,13 +67,12 @@ impl StoredDocument {
     /// Whether none of a leaf's unsent changes says anything about the deadline.
     #[doc(hidden)]
     pub fn unsent_keeps_deadline<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> bool {
-        let Some(ScannedLog { stored, .. }) = self.whole_log::<D>(scan) else { return false };
         let Some(unsent) = &self.unsent else { return false };
-
-        let changes = stored.changes.iter().zip(&stored.headers);
-        let own = changes.filter(|(_, header)| header.actor.is_of_leaf(node, &self.id));
-        let mut unsent_changes = own.rev().take(unsent.changes as usize);
-        unsent_changes.all(|(change, _)| D::deadline_effect(&change.chunk) == DeadlineEffect::Keeps)
+        let keeps_deadline = |whole: &Outline| {
+            let own = whole.changes.iter().filter(|change| change.header.actor.is_of_leaf(node, &self.id));
+            Some(own.rev().take(unsent.changes as usize).all(|change| change.effect == DeadlineEffect::Keeps))
+        };
+        self.with_outline::<D, _>(scan, keeps_deadline).unwrap_or(false)
     }
 
     /// What a leaf's unsent changes have added to counters and arrays. `None` if that cannot be computed.

@@ -212,7 +212,7 @@ impl<D: Document> Documents<D> {
 
     /// Like [`Documents::compact`], but does not yield to the requests that wait for the document. If each of them
     /// takes a job, their queue may never be empty.
-    pub(super) fn compact_if_due(&mut self, store: &mut Store, key: DocKey) -> Option<Box<ContentUpdate<D>>> {
+    pub(crate) fn compact_if_due(&mut self, store: &mut Store, key: DocKey) -> Option<Box<ContentUpdate<D>>> {
         let may_write = D::COMPACTS && store.is_started() && !store.is_failed() && !store.is_full();
         if !may_write {
             return None;

@@ -11,12 +11,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::long_logs::LongLogs;
 use crate::api::Etag;
 use crate::documents::{Authored, Document, DocumentId, Horizon, Log};
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
 use crate::replication::store::decode::{Chunks, StoredLog};
 use crate::replication::store::index::etag;
+use crate::replication::store::outline::Outline;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, StoredChange, changes_between};
 use crate::storage::Query;
 
@@ -33,6 +35,7 @@ pub struct StoredDocument {
     pub(in crate::replication) key: DocKey,
     pub(in crate::replication) record: Option<DocumentRecord>,
     pub(in crate::replication) may_have_snapshot: bool,
+    pub(in crate::replication) long_logs: LongLogs,
     /// The log lacks changes, so the engine serves no reads of it.
     #[doc(hidden)]
     pub is_damaged: bool,
@@ -118,8 +121,8 @@ impl StoredDocument {
     /// Whether some retained change has given the document a deadline, so that the cluster may have deleted it by
     /// itself.
     pub fn may_have_expired<D: Document>(&self, scan: Scan<'_>) -> bool {
-        self.whole_log::<D>(scan)
-            .is_some_and(|whole| whole.stored.changes.iter().any(|change| D::lifetime(&change.chunk).is_some()))
+        let has_lifetime = |whole: &Outline| Some(whole.changes.iter().any(|change| change.lifetime.is_some()));
+        self.with_outline::<D, _>(scan, has_lifetime).unwrap_or(false)
     }
 
     /// The time to live that the last write has given the document. `None` unless it expires.
@@ -165,7 +168,7 @@ impl StoredDocument {
         starts.filter_map(move |snapshot| self.log_after::<D>(scan, snapshot))
     }
 
-    fn latest_snapshot<D: Document>(&self, scan: Scan<'_>) -> Option<Snapshot> {
+    pub(super) fn latest_snapshot<D: Document>(&self, scan: Scan<'_>) -> Option<Snapshot> {
         if !self.may_have_snapshot {
             return None;
         }
@@ -184,8 +187,18 @@ impl StoredDocument {
         scan: Scan<'_>,
         snapshot: Option<Snapshot>,
     ) -> Option<ScannedLog> {
+        self.log_within::<D>(scan, snapshot, usize::MAX)
+    }
+
+    /// Like [`Self::log_after`], but also `None` if the changes exceed `bytes_max`.
+    pub(super) fn log_within<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        snapshot: Option<Snapshot>,
+        bytes_max: usize,
+    ) -> Option<ScannedLog> {
         let first = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
-        let query = changes_between(&self.key, first, self.changes(), usize::MAX);
+        let query = changes_between(&self.key, first, self.changes(), bytes_max);
         let rows = if first < self.changes() { scan(&query)? } else { Vec::new() };
 
         let mut stored = StoredLog::read::<D>(&rows, snapshot.as_ref(), &D::genesis_hash(&self.id), Faults::default())?;

@@ -95,7 +95,7 @@ impl Damage {
     fn detach(&mut self, rebuilt: &Rebuilt) {
         let mut kept = Vec::new();
         let mut bytes = 0;
-        for chunk in rebuilt.excluded.iter().map(|(chunk, _)| chunk).chain(&self.detached).rev() {
+        for chunk in rebuilt.detached.iter().chain(&self.detached).rev() {
             bytes += chunk.len();
             if bytes > DETACHED_BYTES_MAX {
                 break;
@@ -343,7 +343,7 @@ impl Healing {
 
         // The document is whole once its former heads are back.
         damage.heads.extend(record.iter().flat_map(|record| &record.heads));
-        damage.heads.extend(new.excluded.last().map(|(_, header)| header.hash));
+        damage.heads.extend(new.excluded.last().map(|header| header.hash));
         damage.heads.retain(|head| !new.log.contains(head));
 
         // Only the record knows all of those heads.
@@ -619,7 +619,7 @@ fn scope_of<'a>(cx: &'a RecoveryContext<'_, impl Document>, key: &DocKey) -> Opt
 }
 
 /// Starts the rebuild of a damaged log. Without peers, the snapshot is loaded first: it may replace damaged changes.
-pub(super) fn start_salvage(cx: &mut RecoveryContext<'_, impl Document>, rebuilds: &mut Rebuilds, key: DocKey) {
+pub(super) fn start_salvage<D: Document>(cx: &mut RecoveryContext<'_, D>, rebuilds: &mut Rebuilds<D>, key: DocKey) {
     if cx.open.get(&key).is_some() && !has_peers(cx, &key) {
         cx.store.outbox.load(Snapshot::query_latest(&key), LoadPurpose::Salvage(key));
         cx.open.begin_rewrite(&key);

@@ -5,12 +5,12 @@
 //! and the old heads for their causal tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use bytes::Bytes;
 use serde_json::Value;
 
 use super::dropped::dots_of;
-use super::kept::{KEPT_BYTES_MAX, KeptActor, KeptLog};
+use super::kept::{KeptActor, KeptLog};
 use super::losers::Losers;
 use super::unplaced::entry::{Authors, Edits};
 use crate::api::Etag;
@@ -22,8 +22,9 @@ use crate::documents::{
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::retention::actors::number_of;
 use crate::replication::store::countdowns::{Countdown, Countdowns};
-use crate::replication::store::decode::{StoredLog, log_at};
+use crate::replication::store::decode::log_at;
 use crate::replication::store::index::etag;
+use crate::replication::store::outline::{Outline, OutlinedChange};
 use crate::replication::store::records::DocumentRecord;
 use crate::sometimes;
 
@@ -32,12 +33,12 @@ pub(super) struct LogComparison<'a> {
     pub(super) genesis: &'a DocumentId,
     pub(super) node: NodeId,
     pub(super) record: &'a DocumentRecord,
-    pub(super) rows: &'a [(Bytes, Bytes)],
-    pub(super) stored: &'a StoredLog,
+    pub(super) stored: &'a Outline,
+    /// The log of `stored`.
     pub(super) old: &'a Log,
     pub(super) new: &'a Log,
     /// The changes that the new log lacks, apart from those in the old base snapshot.
-    pub(super) late: &'a [(Bytes, ChangeHeader)],
+    pub(super) late: Vec<&'a OutlinedChange>,
     /// Empty unless a purge has caused the rebuild.
     pub(super) purged: &'a BTreeSet<Actor>,
     pub(super) uptime_ms: u64,
@@ -48,8 +49,6 @@ pub(super) struct LogComparison<'a> {
 pub(super) struct LeftOut {
     /// `None` if no write is lost.
     pub(super) edits: Option<Edits>,
-    /// The values of the old rows, if the `edits` keep them.
-    pub(super) rows: Vec<Bytes>,
     /// This node's actors that have lost changes, or the record of their replay.
     pub(super) late_actors: Vec<u128>,
     /// The actors that only the record of a replay has named, and that the new log no longer records.
@@ -59,31 +58,44 @@ pub(super) struct LeftOut {
 }
 
 impl LogComparison<'_> {
-    /// `known` are the conflicts of the new base snapshot. Returns `None` if the old changes do not apply.
-    pub(super) fn left_out<D: Document>(&self, known: &[Conflict]) -> Option<LeftOut> {
-        let late_actors = self.old.actors().filter(|actor| self.is_own(actor) && self.has_late_changes(actor));
-        let mut left_out = LeftOut { late_actors: late_actors.filter_map(number_of).collect(), ..LeftOut::default() };
-        if self.dropped_heads().next().is_none() {
-            return Some(left_out);
-        }
+    /// Whether the new log lacks a change. Only then does the description need the old content.
+    pub(super) fn drops_changes(&self) -> bool {
+        self.dropped_heads().next().is_some()
+    }
 
+    /// The log indexes of the old rows, if an entry is to keep them.
+    pub(super) fn kept_rows(&self) -> Option<Range<u32>> {
+        (self.drops_changes() && !self.is_deleted_anyway()).then(|| self.rows())
+    }
+
+    /// The description if the new log [drops](Self::drops_changes) no change.
+    pub(super) fn without_edits(&self) -> LeftOut {
+        let late_actors = self.old.actors().filter(|actor| self.is_own(actor) && self.has_late_changes(actor));
+        LeftOut { late_actors: late_actors.filter_map(number_of).collect(), ..LeftOut::default() }
+    }
+
+    /// `document` is the old content, and `rest` gives that without the late changes. `known` are the conflicts of the
+    /// new base snapshot.
+    pub(super) fn left_out<D: Document>(
+        &self,
+        mut document: D,
+        rest: impl FnOnce() -> Option<D>,
+        known: &[Conflict],
+    ) -> LeftOut {
+        let mut left_out = self.without_edits();
         let heads = self.old.heads();
         left_out.old_state = dots_of(self.old, &heads).map(|dots| (etag(&heads), dots));
 
-        let mut document: D = self.stored.content(self.genesis, self.record.verified, |_| true)?;
-        let lost_replays = self.lost_replays(&document);
+        let lost_replays = self.lost_replays(&document, rest);
         left_out.late_actors.extend(lost_replays.iter().filter(|actor| self.is_own(actor)).filter_map(number_of));
         left_out.lost_replays = lost_replays.into_iter().filter(|actor| self.old.greatest_seq(actor) == 0).collect();
         if self.is_deleted_anyway() {
-            return Some(left_out);
+            return left_out;
         }
 
         let mut edits = self.describe(&mut document, known);
         edits.late_actors.clone_from(&left_out.late_actors);
-        if edits.extension.log.is_some() {
-            left_out.rows = self.rows.iter().map(|(_, value)| value.clone()).collect();
-        }
-        Some(LeftOut { edits: Some(edits), ..left_out })
+        LeftOut { edits: Some(edits), ..left_out }
     }
 
     /// Whether a purge may drop the late changes without a trace, because deletes have seen them all.
@@ -106,7 +118,7 @@ impl LogComparison<'_> {
         self.dropped_heads().all(|head| self.old.author_of(&head).is_some_and(|(actor, _)| self.purged.contains(actor)))
     }
 
-    fn describe<D: Document>(&self, document: &mut D, known: &[Conflict]) -> Edits {
+    fn describe(&self, document: &mut impl Document, known: &[Conflict]) -> Edits {
         // No client has asked for an expiry, so it is not the edit to list.
         let is_shown = !self.old.is_deleted() || (self.purged.is_empty() && self.old.is_expired());
         let value = is_shown.then(|| document.value());
@@ -117,13 +129,13 @@ impl LogComparison<'_> {
             edits.extension.may_hide_edits = holds_array(value) || !document.counters().is_empty();
         }
 
-        edits.keeps_deadline = self.late_edits().all(|chunk| D::deadline_effect(chunk) == DeadlineEffect::Keeps);
+        edits.keeps_deadline = self.late_edits().all(|change| change.effect == DeadlineEffect::Keeps);
         if !edits.keeps_deadline {
-            edits.ttl_ms = self.late_ttl_ms::<D>();
+            edits.ttl_ms = self.late_ttl_ms();
         }
 
         let is_mergeable = document.as_automerge().is_some() && self.is_mergeable();
-        edits.extension.log = self.kept_log::<D>(is_mergeable);
+        edits.extension.log = Some(self.kept_log(is_mergeable));
         if is_mergeable && self.headers().any(|header| self.is_own(&header.actor)) {
             edits.authors = Authors::ThisNode;
         }
@@ -146,22 +158,21 @@ impl LogComparison<'_> {
         has_other_document && base.actors().all(|actor| self.purged.contains(actor))
     }
 
-    fn kept_log<D: Document>(&self, is_mergeable: bool) -> Option<KeptLog> {
-        if self.rows.iter().map(|(_, value)| value.len()).sum::<usize>() > KEPT_BYTES_MAX {
-            return None;
-        }
-
+    fn kept_log(&self, is_mergeable: bool) -> KeptLog {
         let renews =
-            |chunk: &Bytes| matches!(D::deadline_effect(chunk), DeadlineEffect::Sets(_) | DeadlineEffect::Removes);
-        let first = self.record.changes.checked_sub(u32::try_from(self.rows.len()).ok()?)?;
-        Some(KeptLog {
+            |change: &OutlinedChange| matches!(change.effect, DeadlineEffect::Sets(_) | DeadlineEffect::Removes);
+        KeptLog {
             number: 0,
-            rows: first..self.record.changes,
+            rows: self.rows(),
             verified: self.record.verified,
             actors: self.kept_actors(),
             is_mergeable,
             renews: self.late_edits().any(renews),
-        })
+        }
+    }
+
+    fn rows(&self) -> Range<u32> {
+        self.stored.base.as_ref().map_or(0, |base| base.rank.rows().start)..self.record.changes
     }
 
     fn kept_actors(&self) -> BTreeMap<ActorBytes, KeptActor> {
@@ -176,9 +187,9 @@ impl LogComparison<'_> {
     }
 
     /// The time to live after the late changes, as their authors saw it.
-    fn late_ttl_ms<D: Document>(&self) -> Option<u64> {
-        let (log, merged) = self.seen_by_late_changes::<D>();
-        let mut latest_first = self.late_edits().rev().map(|chunk| D::lifetime(chunk).map(|lifetime| lifetime.full_ms));
+    fn late_ttl_ms(&self) -> Option<u64> {
+        let (log, merged) = self.seen_by_late_changes();
+        let mut latest_first = self.late_edits().rev().map(|change| change.lifetime.map(|lifetime| lifetime.full_ms));
 
         if log.is_expired() || merged == Some(Lifetime::ENDED.full_ms) {
             latest_first.flatten().next()
@@ -191,9 +202,9 @@ impl LogComparison<'_> {
     }
 
     /// The log of the late changes and their ancestors, and its time to live in milliseconds.
-    fn seen_by_late_changes<D: Document>(&self) -> (Log, Option<u64>) {
+    fn seen_by_late_changes(&self) -> (Log, Option<u64>) {
         let mut seen: BTreeSet<ChangeHash> = self.headers().map(|header| header.hash).collect();
-        for header in self.stored.headers.iter().rev() {
+        for OutlinedChange { header, .. } in self.stored.changes.iter().rev() {
             if seen.contains(&header.hash) {
                 seen.extend(&header.deps);
             }
@@ -201,11 +212,10 @@ impl LogComparison<'_> {
 
         let mut log = log_at(self.old.genesis(), self.stored.base_snapshot());
         let mut countdowns = Vec::new();
-        for (change, header) in self.stored.changes.iter().zip(&self.stored.headers) {
+        for OutlinedChange { header, quarantine, effect, lifetime, .. } in &self.stored.changes {
             if seen.contains(&header.hash) {
-                log.push(header, change.quarantine);
-                log.record_effect(D::deadline_effect(&change.chunk));
-                let lifetime = D::lifetime(&change.chunk);
+                log.push(header, *quarantine);
+                log.record_effect(*effect);
                 countdowns.extend(lifetime.map(|lifetime| Countdown::new(header.hash, lifetime, self.uptime_ms)));
             }
         }
@@ -215,12 +225,10 @@ impl LogComparison<'_> {
     }
 
     /// The actors whose replays only the late changes or the dropped base snapshot have recorded.
-    fn lost_replays<D: Document>(&self, document: &D) -> Vec<Actor> {
+    fn lost_replays<D: Document>(&self, document: &D, rest: impl FnOnce() -> Option<D>) -> Vec<Actor> {
         let mut replays = document.replayed();
         if !replays.is_empty() && self.keeps_base() {
-            let late: BTreeSet<ChangeHash> = self.headers().map(|header| header.hash).collect();
-            let rest: Option<D> = self.stored.content(self.genesis, self.record.verified, |hash| !late.contains(hash));
-            let kept = rest.map(|rest| rest.replayed()).unwrap_or_default();
+            let kept = rest().map(|rest| rest.replayed()).unwrap_or_default();
             replays.retain(|replay| !kept.contains(replay));
         }
         replays.into_iter().map(|(actor, _)| actor).collect()
@@ -242,12 +250,12 @@ impl LogComparison<'_> {
     }
 
     fn headers(&self) -> impl DoubleEndedIterator<Item = &ChangeHeader> {
-        self.late.iter().map(|(_, header)| header)
+        self.late.iter().map(|change| &change.header)
     }
 
     /// The late changes that have operations.
-    fn late_edits(&self) -> impl DoubleEndedIterator<Item = &Bytes> {
-        self.late.iter().filter(|(_, header)| header.ops > 0).map(|(chunk, _)| chunk)
+    fn late_edits(&self) -> impl DoubleEndedIterator<Item = &OutlinedChange> {
+        self.late.iter().copied().filter(|change| change.header.ops > 0)
     }
 
     fn has_late_changes(&self, actor: &Actor) -> bool {

@@ -36,7 +36,7 @@
 //!
 //! | An entry lists | If |
 //! |---|---|
-//! | the whole document | the old log is damaged or too large to keep, or this node has itself trimmed changes that the cluster lacks |
+//! | the whole document | the old log is damaged or too large to read, or this node has itself trimmed changes that the cluster lacks |
 //! | the whole document | the cluster has purged the edited document, or has deleted it and the edit may not revive it |
 //! | a delete | it loses against the cluster's edits |
 //! | the fields of one change | its replay would exceed the size of a change |
@@ -65,8 +65,9 @@ use bytes::Bytes;
 use self::entry::{Edits, UnplacedEntry};
 use self::placement::{Placement, PlacingStep, ReplaySource};
 use super::RecoveryContext;
-use super::kept::OpenKept;
+use super::kept::{self, KeptProgress, KeptReader};
 use super::replay_waits::ReplayWaits;
+use crate::api::LoadId;
 use crate::documents::replay::{Outcome, Replay, ReplayProgress};
 use crate::documents::{Document, DocumentId, Lineage};
 use crate::faults::planted;
@@ -94,6 +95,8 @@ pub(crate) struct UnplacedEdits {
     dismissed: BTreeMap<u64, UnplacedEntry>,
     /// The replays that wait for their next slice. `None` if the old log is unusable.
     replays: BTreeMap<u64, Option<Box<Replay>>>,
+    /// The readers of old logs that wait for their rows.
+    readers: BTreeMap<LoadId, Box<KeptReader>>,
     /// For each entry that awaits an author, the document's index position at the last comparison.
     compared: BTreeMap<u64, u64>,
     /// When an entry last ceased to be pending.
@@ -129,6 +132,11 @@ impl UnplacedEdits {
         self.entries.keys().next_back().copied()
     }
 
+    /// The numbers under which the entries keep their old logs.
+    pub(super) fn log_numbers(&self) -> impl Iterator<Item = u64> {
+        self.entries.values().filter_map(|entry| Some(entry.edits.extension.log.as_ref()?.number))
+    }
+
     pub(crate) fn list(&self, after: u64, limit: usize) -> Vec<Unplaced> {
         let entries = self.entries.range((Bound::Excluded(after), Bound::Unbounded));
         entries.take(limit).map(|(_, entry)| entry.shown()).collect()
@@ -144,21 +152,24 @@ impl UnplacedEdits {
         self.replayed_at.is_some_and(|replayed_at| at <= replayed_at) || self.pending().next().is_some()
     }
 
-    /// Adds an entry for the old log with these `rows`. The result allows that log to be cleared in the same batch.
+    /// Adds an entry for the old log that ends with these `rows`. Any earlier ones must have been copied under
+    /// `number`. The result allows that log to be cleared in the same batch.
     pub(super) fn add(
         &mut self,
         cx: &mut RecoveryContext<'_, impl Document>,
+        number: u64,
         document: DocumentId,
         mut edits: Edits,
         rows: Vec<Bytes>,
     ) -> Clearance {
         planted!(cx.store.faults(), UnplacedDropped, return Clearance::Covered);
         upkeep!("late edits set aside");
-        let number = cx.retained.next_entry_number();
         let mut writes = Vec::new();
         if let Some(log) = &mut edits.extension.log {
             log.number = number;
-            writes = log.writes(rows);
+            let first = u32::try_from(rows.len()).ok().and_then(|count| log.rows.end.checked_sub(count));
+            let first = first.expect("a rebuild has checked the rows against the record");
+            writes.extend(kept::writes(number, first, rows));
         }
 
         self.save(cx.store, number, Some(UnplacedEntry::new(number, document, edits)));
@@ -206,7 +217,7 @@ impl UnplacedEdits {
 
     /// Removes an entry with its old log. Each of its writes must be present, replayed or dismissed.
     fn release(&mut self, store: &mut Store, entry: &UnplacedEntry) {
-        store.extend(entry.edits.extension.log.iter().flat_map(|log| log.removals()));
+        store.extend(entry.edits.extension.log.iter().flat_map(|log| kept::removals(log.number, log.rows.clone())));
         self.save(store, entry.number, None);
     }
 
@@ -263,9 +274,9 @@ impl UnplacedEdits {
     }
 
     /// Serves [`Waiter::Unplaced`]. Returns a slice for the replica to run, if that is the entry's next step.
-    pub(crate) fn begin_placing(
+    pub(crate) fn begin_placing<D: Document>(
         &mut self,
-        cx: &mut RecoveryContext<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, D>,
         key: DocKey,
         number: u64,
         are_members_current: bool,
@@ -280,12 +291,14 @@ impl UnplacedEdits {
 
         let permit = placement::permit(cx, key, &entry, are_members_current);
         match (placement::next_step(cx, &entry, &present, &permit), self.replays.remove(&number)) {
-            (PlacingStep::ReplayLog, Some(Some(replay))) => {
+            (PlacingStep::ReplayLog, Some(Some(replay))) if replay.wanted().is_empty() => {
                 return Some(Placement::new(&entry, ReplaySource::Log(replay), permit));
             }
             (PlacingStep::ReplayLog, Some(None)) => self.conclude(cx, key, &entry, Outcome::whole()),
-            (PlacingStep::ReplayLog, None) => {
-                cx.store.outbox.load(entry.edits.extension.log.as_ref()?.query(), LoadPurpose::Kept(key, number));
+            (PlacingStep::ReplayLog, replay) => {
+                let genesis = cx.store.genesis(&entry.document);
+                let reader = KeptReader::new::<D>(key, genesis, entry.edits.extension.log?, present, replay.flatten());
+                self.load(cx.store, key, number, Box::new(reader));
                 self.waits.pause(&entry.document, number);
             }
             (PlacingStep::ReplayLegacy(legacy_edits), _) => {
@@ -298,21 +311,29 @@ impl UnplacedEdits {
         None
     }
 
-    /// Returns the job that prepares the replay, unless the entry is gone.
-    pub(crate) fn on_log_loaded(&self, store: &Store, number: u64, rows: Vec<(Bytes, Bytes)>) -> Option<OpenKept> {
-        let UnplacedEntry { document, edits, .. } = self.entries.get(&number)?;
-        let log = edits.extension.log.clone()?;
-        Some(OpenKept { key: store.index().key(document), genesis: store.genesis(document), log, rows })
+    fn load(&mut self, store: &mut Store, key: DocKey, number: u64, reader: Box<KeptReader>) {
+        self.readers.insert(store.outbox.load(reader.query(), LoadPurpose::Kept(key, number)), reader);
     }
 
-    pub(crate) fn on_log_opened(
+    /// Returns the job that reads the loaded rows, unless the entry is gone.
+    pub(crate) fn on_log_loaded(&mut self, load: LoadId, number: u64) -> Option<Box<KeptReader>> {
+        let reader = self.readers.remove(&load)?;
+        self.entries.contains_key(&number).then_some(reader)
+    }
+
+    pub(crate) fn on_log_read(
         &mut self,
         cx: &mut RecoveryContext<'_, impl Document>,
         key: DocKey,
         number: u64,
-        replay: Option<Box<Replay>>,
+        progress: KeptProgress,
     ) {
         if self.entries.get(&number).is_some_and(UnplacedEntry::is_pending) {
+            let replay = match progress {
+                KeptProgress::Reading(reader) => return self.load(cx.store, key, number, reader),
+                KeptProgress::Ready(replay) => Some(replay),
+                KeptProgress::Unusable => None,
+            };
             self.replays.insert(number, replay);
         }
         self.resume(cx, key, number);

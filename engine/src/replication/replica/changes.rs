@@ -305,6 +305,11 @@ impl<D: Document> Replica<D> {
 
         let (recovery, mut cx) = self.recovery();
         recovery.unplaced.end_placing(&mut cx, key, placement, progress);
+
+        // A request can wait through all slices, and the usual compaction yields to it.
+        if let Some(update) = self.open.compact_if_due(&mut self.store, key) {
+            self.run_job(key, Work::Update(update), stats);
+        }
     }
 
     /// The time of the document's latest change, which may not be durable yet.

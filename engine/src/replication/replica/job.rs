@@ -3,14 +3,12 @@
 use bytes::Bytes;
 
 use crate::api::{HistoryEntry, ReadError, VersionView};
-use crate::documents::replay::Replay;
 use crate::documents::{Document, Edit, Plan};
-use crate::replication::open::queue::Cause;
 use crate::replication::open::update::{ContentUpdate, DecodeLog, DecodedLog, Updated};
 use crate::replication::readers::history::HistoryListing;
 use crate::replication::readers::version::VersionRead;
-use crate::replication::recovery::kept::OpenKept;
-use crate::replication::recovery::rebuild::{NotRebuilt, Rebuild, Rebuilt};
+use crate::replication::recovery::kept::{KeptProgress, KeptReader};
+use crate::replication::recovery::rebuild::{NotRebuilt, OldPage, Rebuild, RebuildStep};
 use crate::replication::recovery::scrub::Reading;
 use crate::replication::retention::trim::Trimmer;
 use crate::replication::store::records::DocKey;
@@ -35,10 +33,10 @@ pub(super) enum Work<D> {
     Version(Box<VersionRead>),
     /// Processes one page of rows for the trim of this number.
     Trim(u64, Box<Trimmer<D>>, Vec<(Bytes, Bytes)>),
-    /// Builds the log that replaces a document's rows.
-    Rebuild(Box<Rebuild>),
-    /// Prepares the replay of the pending entry with this number.
-    OpenKept(u64, Box<OpenKept>),
+    /// Processes one page for the log that replaces a document's rows.
+    Rebuild(Box<Rebuild<D>>, OldPage),
+    /// Reads rows of the old log of the pending entry with this number.
+    ReadKept(u64, Box<KeptReader>, Vec<(Bytes, Bytes)>),
     /// Compares what a read has returned with these stored rows.
     Scrub(Box<Reading>, Vec<(Bytes, Bytes)>),
     /// Frees a large request, which takes as long as comparing it with the document.
@@ -60,8 +58,8 @@ pub(super) enum JobOutput<D> {
     History(Box<HistoryListing>, Option<Result<Vec<HistoryEntry>, ReadError>>),
     Version(Box<VersionRead>, Option<Result<VersionView, ReadError>>),
     Trimmed(u64, Option<Box<Trimmer<D>>>),
-    Rebuilt(Box<(Cause, Result<Rebuilt, NotRebuilt>)>),
-    KeptOpened(u64, Option<Box<Replay>>),
+    Rebuilt(Box<Rebuild<D>>, Result<RebuildStep, NotRebuilt>),
+    KeptRead(u64, KeptProgress),
     Scrubbed { differs: bool },
     Dropped,
 }
@@ -88,8 +86,11 @@ impl<D: Document> Job<D> {
                 drop((edit, plan));
                 JobOutput::Dropped
             }
-            Work::OpenKept(number, kept) => JobOutput::KeptOpened(number, kept.run::<D>()),
-            Work::Rebuild(rebuild) => JobOutput::Rebuilt(Box::new(rebuild.run::<D>())),
+            Work::ReadKept(number, reader, rows) => JobOutput::KeptRead(number, reader.run::<D>(rows)),
+            Work::Rebuild(mut rebuild, page) => {
+                let step = rebuild.run(&page);
+                JobOutput::Rebuilt(rebuild, step)
+            }
         };
         Verdict { key: self.key, output }
     }
@@ -103,7 +104,7 @@ impl<D: Document> Work<D> {
             Self::DecodeLog(decode) => decode.is_small(),
             Self::History(listing) => listing.is_small(),
             Self::Version(version) => version.is_small(),
-            Self::Trim(..) | Self::Rebuild(_) | Self::OpenKept(..) | Self::Scrub(..) | Self::Drop(..) => false,
+            Self::Trim(..) | Self::Rebuild(..) | Self::ReadKept(..) | Self::Scrub(..) | Self::Drop(..) => false,
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::documents::DocumentId;
 use crate::identity::ClusterId;
 use crate::membership::Departures;
 use crate::replication::leaf::Leaf;
-use crate::replication::recovery::{Recovery, RowCounts};
+use crate::replication::recovery::{RowCounts, StoredRecovery};
 use crate::replication::retention::StoredRetained;
 use crate::replication::store::index::DocumentRecords;
 use crate::replication::store::meta::TRIMMED;
@@ -30,7 +30,7 @@ pub struct Recovered {
     pub(super) removed: Option<u64>,
     pub(super) retained: StoredRetained,
     pub(crate) counts: CountRows,
-    pub(super) recovery: Recovery,
+    pub(super) recovery: StoredRecovery,
     pub(super) leaf: Leaf,
     /// The rows of changes that each document has. They are counted only for a salvaged store.
     pub(crate) rows: Option<RowCounts>,

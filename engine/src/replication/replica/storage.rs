@@ -20,7 +20,8 @@ use crate::replication::open::load::{CorruptLog, Unreadable};
 use crate::replication::open::queue::{Cause, Task, Waiter};
 use crate::replication::open::update::LoadedPage;
 use crate::replication::readers::serve::LoadedRows;
-use crate::replication::recovery::rebuild::{NotRebuilt, Rebuilt};
+use crate::replication::recovery::kept::KeptProgress;
+use crate::replication::recovery::rebuild::{NotRebuilt, OldPage, Rebuild, RebuildStep};
 use crate::replication::store::batch::{Completion, Flush, RecordRemoval};
 use crate::replication::store::meta::{TRIMMED, document_in, meta_removal};
 use crate::replication::store::outbox::{DurableEdit, Effect, LoadPurpose};
@@ -160,6 +161,8 @@ impl<D: Document> Replica<D> {
                 recovery.unplaced.resume(&mut cx, key, number);
                 follow_ups.woken.push(key);
             }
+            Completion::Copied { key } => recovery.on_page_copied(&mut cx, key),
+            Completion::CopyEnded { number } => recovery.copies.on_ended(number),
             Completion::Damage { key } => {
                 recovery.healing.on_saved(&mut cx, key);
                 follow_ups.woken.push(key);
@@ -173,6 +176,7 @@ impl<D: Document> Replica<D> {
         if self.store.start() {
             sometimes!("asked before the start", self.waiting() > 0);
             self.recovery.unplaced.wait_for_recovered(now);
+            self.recovery.copies.remove_abandoned(&mut self.store);
             for key in self.open.keys() {
                 self.advance(key, now, stats);
             }
@@ -249,6 +253,11 @@ impl<D: Document> Replica<D> {
                 Completion::Purged { scope, firsts } => cx.retained.save_again(&scope, firsts),
                 Completion::Unplaced { number } => recovery.unplaced.on_refused(&mut cx, number),
                 Completion::Slice { number, .. } => recovery.unplaced.on_slice_refused(&mut cx, number),
+                Completion::Copied { key } => {
+                    let rebuild = recovery.take_rebuild(&key);
+                    recovery.abandon_rebuild(&mut cx, key, &rebuild);
+                }
+                Completion::CopyEnded { number } => recovery.copies.on_end_refused(cx.store, number),
                 Completion::Damage { .. } => recovery.healing.on_refused(&mut cx),
                 Completion::Edit(edit) => cx.store.outbox.event(Event::Edited(edit.id, Err(error.clone()))),
                 Completion::Absent { id, .. } => cx.store.outbox.event(Event::Edited(id, Err(error.clone()))),
@@ -365,11 +374,14 @@ impl<D: Document> Replica<D> {
             }
             LoadPurpose::Rebuild(key) => {
                 let (recovery, cx) = self.recovery();
-                if let Some(rebuild) = recovery.on_rebuild_loaded(&cx, key, load, rows, now) {
-                    self.hand_off(key, Work::Rebuild(Box::new(rebuild)));
-                }
+                let rebuild = recovery.on_rebuild_loaded(&cx, key, now);
+                self.hand_off(key, Work::Rebuild(rebuild, OldPage { rows, is_last: complete }));
             }
-            LoadPurpose::Kept(key, number) => self.on_kept_log_loaded(key, number, rows, now, stats),
+            LoadPurpose::Kept(key, number) => match self.recovery.unplaced.on_log_loaded(load, number) {
+                Some(reader) => self.hand_off(key, Work::ReadKept(number, reader, rows)),
+                // The entry is gone, so the requests that have waited for it can go on.
+                None => self.advance(key, now, stats),
+            },
             LoadPurpose::Scrub => {
                 if let Some((key, reading)) = self.recovery.scrub.on_loaded(&rows, complete, now, stats) {
                     self.hand_off(key, Work::Scrub(reading, rows));
@@ -397,27 +409,19 @@ impl<D: Document> Replica<D> {
             LoadPurpose::Ancestors => self.readers.searches.on_load_failed(&mut self.store, load),
             LoadPurpose::Trim(number) => self.retained.on_trim_load_failed(number),
             LoadPurpose::Rebuild(key) => {
-                let cause = self.recovery.end_rebuild_load(load);
-                self.on_rebuilt(key, cause, Err(NotRebuilt::Unusable), stats);
+                let rebuild = self.recovery.take_rebuild(&key);
+                self.on_rebuilt(key, rebuild, Err(NotRebuilt::Unusable), stats);
             }
-            // Without its rows, the job finds the log unusable, and the entry is listed.
-            LoadPurpose::Kept(key, number) => self.on_kept_log_loaded(key, number, Vec::new(), now, stats),
+            // Without its rows, the log is unusable, and the entry is listed.
+            LoadPurpose::Kept(key, number) => {
+                self.recovery.unplaced.on_log_loaded(load, number);
+                self.handle_verdict(
+                    Verdict { key, output: JobOutput::KeptRead(number, KeptProgress::Unusable) },
+                    now,
+                    stats,
+                );
+            }
             LoadPurpose::Scrub => self.recovery.scrub.skip(),
-        }
-    }
-
-    fn on_kept_log_loaded(
-        &mut self,
-        key: DocKey,
-        number: u64,
-        rows: Vec<(Bytes, Bytes)>,
-        now: Instant,
-        stats: &mut Stats,
-    ) {
-        match self.recovery.unplaced.on_log_loaded(&self.store, number, rows) {
-            Some(kept) => self.hand_off(key, Work::OpenKept(number, Box::new(kept))),
-            // The entry is gone, so the requests that have waited for it can go on.
-            None => self.advance(key, now, stats),
         }
     }
 
@@ -473,13 +477,10 @@ impl<D: Document> Replica<D> {
                 self.retained.on_trim_page(&mut self.store, &mut self.open, number, trimmer, stats);
             }
             JobOutput::Dropped => {}
-            JobOutput::Rebuilt(rebuilt) => {
-                let (cause, result) = *rebuilt;
-                self.on_rebuilt(key, cause, result, stats);
-            }
-            JobOutput::KeptOpened(number, replay) => {
+            JobOutput::Rebuilt(rebuild, step) => self.on_rebuilt(key, rebuild, step, stats),
+            JobOutput::KeptRead(number, progress) => {
                 let (recovery, mut cx) = self.recovery();
-                recovery.unplaced.on_log_opened(&mut cx, key, number, replay);
+                recovery.unplaced.on_log_read(&mut cx, key, number, progress);
             }
             JobOutput::Scrubbed { differs } => {
                 let (recovery, mut cx) = self.recovery();
@@ -488,22 +489,30 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    /// Stores a rebuilt log, or fails what has waited for it.
-    fn on_rebuilt(&mut self, key: DocKey, cause: Cause, result: Result<Rebuilt, NotRebuilt>, stats: &mut Stats) {
+    /// Continues a rebuild, stores its log, or fails what has waited for it.
+    fn on_rebuilt(
+        &mut self,
+        key: DocKey,
+        rebuild: Box<Rebuild<D>>,
+        step: Result<RebuildStep, NotRebuilt>,
+        stats: &mut Stats,
+    ) {
         let Some(id) = self.open.get(&key).map(|open| open.id().clone()) else { return };
-        self.open.end_load(&key);
+        let step = if step.is_ok() && self.store.is_failed() { Err(NotRebuilt::Unusable) } else { step };
+        if matches!(step, Ok(RebuildStep::Done(_))) && rebuild.cause.ends_document() {
+            self.leaf.forget_unsent(&mut self.store, key, &id);
+        }
 
-        let result = if result.is_ok() && self.store.is_failed() { Err(NotRebuilt::Unusable) } else { result };
-        match result {
-            Ok(new) => {
-                if cause.ends_document() {
-                    self.leaf.forget_unsent(&mut self.store, key, &id);
-                }
-                let (recovery, mut cx) = self.recovery();
-                recovery.commit_rebuild(&mut cx, key, id, &cause, new);
+        let (recovery, mut cx) = self.recovery();
+        match step {
+            Ok(RebuildStep::Load) => recovery.continue_rebuild(&mut cx, key, rebuild, None),
+            Ok(RebuildStep::Copy(page)) => recovery.continue_rebuild(&mut cx, key, rebuild, Some(page)),
+            Ok(RebuildStep::Done(new)) => {
+                cx.open.end_load(&key);
+                recovery.commit_rebuild(&mut cx, key, id, &rebuild, *new);
             }
             Err(why) => {
-                self.store.outbox.fail_item(cause.ticket());
+                recovery.abandon_rebuild(&mut cx, key, &rebuild);
                 self.on_unreadable(key, stats);
                 if why == NotRebuilt::Damaged {
                     self.start_healing(key);

@@ -24,8 +24,6 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
 use super::actors::{doubt_of, end_of, flag_of, number_of, unseen_after};
 use super::{Retained, ScopeState};
 use crate::documents::{Actor, ChangeHeader, Document, Log, Scope};
@@ -309,12 +307,12 @@ impl<D: Document> Retained<D> {
         &mut self,
         store: &mut Store,
         key: DocKey,
-        left_out: &[(Bytes, ChangeHeader)],
+        left_out: &[&ChangeHeader],
         replayed: &[Actor],
     ) {
         if let Some(record) = store.index().record(&key).filter(|record| record.deleted && record.quarantined == 0) {
-            let first = left_out.iter().filter(|(_, header)| header.seq == 1);
-            let actors = first.filter_map(|(_, header)| number_of(&header.actor)).chain(with_ends(replayed)).collect();
+            let first = left_out.iter().filter(|header| header.seq == 1);
+            let actors = first.filter_map(|header| number_of(&header.actor)).chain(with_ends(replayed)).collect();
             self.purge_actors(store, record.id.scope(), actors, Some(key));
         }
     }

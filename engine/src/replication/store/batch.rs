@@ -73,6 +73,10 @@ pub(crate) enum Completion {
     Unplaced { number: u64 },
     /// The batch holds a slice of a long replay of the pending entry `number`. The replay resumes afterwards.
     Slice { key: DocKey, number: u64 },
+    /// The batch holds a page of the old log that the document's rebuild is copying. The rebuild resumes afterwards.
+    Copied { key: DocKey },
+    /// The batch gives the rows of such a copy to the entry `number`, or removes them.
+    CopyEnded { number: u64 },
     /// The batch updates the row that lists a document as damaged.
     Damage { key: DocKey },
 }

@@ -37,6 +37,8 @@ pub(crate) const PAST_LENGTHS: &[u8] = b"marks/";
 pub(crate) const UNPLACED: &[u8] = b"unplaced/";
 /// The rows of the old log of each such entry. The prefix sorts after all that a start reads.
 pub(crate) const KEPT: &[u8] = b"was/";
+/// One row for each old log that is being copied there, and has no entry yet.
+pub(crate) const COPYING: &[u8] = b"copying/";
 /// Where release 0.1.2 would continue a replay. This release only removes such rows.
 pub(crate) const PAUSED: &[u8] = b"paused/";
 /// One row for each document that was found damaged on this disk.

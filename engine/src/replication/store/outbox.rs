@@ -122,9 +122,9 @@ pub(crate) enum LoadPurpose {
     Trim(u64),
     /// The snapshot of a damaged document.
     Salvage(DocKey),
-    /// The rows of a log that is being rebuilt.
+    /// A page of a log that is being rebuilt.
     Rebuild(DocKey),
-    /// The old log of the pending entry with this number.
+    /// A page of the old log of the pending entry with this number.
     Kept(DocKey, u64),
     /// Changes for the repair response of this number.
     Serve(u64),

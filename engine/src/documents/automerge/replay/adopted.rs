@@ -13,7 +13,7 @@ use crate::documents::automerge::trees::{Serial, TreeRef};
 /// The elements that one replay has adopted, and what it has computed about the old lists.
 #[derive(Debug, Default)]
 pub(super) struct AdoptedDuplicates {
-    by_insertion: BTreeMap<Serial, Id>,
+    by_insertion: BTreeMap<Id, Id>,
     adopted: BTreeSet<Id>,
     /// The identities of the elements of each old list.
     known_identities: BTreeMap<Serial, BTreeSet<Digest>>,
@@ -42,12 +42,17 @@ struct DuplicateQuery {
 }
 
 impl AdoptedDuplicates {
-    pub(super) fn get(&self, insertion: Serial) -> Option<Id> {
+    pub(super) fn get(&self, insertion: Id) -> Option<Id> {
         self.by_insertion.get(&insertion).copied()
     }
 
-    pub(super) fn set(&mut self, insertion: Serial, element: Id) {
+    pub(super) fn set(&mut self, insertion: Id, element: Id) {
         self.by_insertion.insert(insertion, element);
+    }
+
+    /// Call when the old log has another window, whose lists have further elements.
+    pub(super) fn forget_lists(&mut self) {
+        self.known_identities.clear();
     }
 
     /// Finds the first unknown element of the present `lists` that was written like the old value, and reserves its
@@ -63,13 +68,14 @@ impl AdoptedDuplicates {
         let old = log.tree();
         let present = unknown.present;
         let insertion = old.slot_of(written);
-        if old.is_written_as_rival(written) || (written == insertion && self.by_insertion.contains_key(&insertion)) {
+        let is_adopted = written == insertion && self.by_insertion.contains_key(&old.id(insertion));
+        if old.is_written_as_rival(written) || is_adopted {
             return None;
         }
 
         let search = DuplicateQuery { old_list: old.container(insertion), candidates };
-        let known =
-            self.known_identities.entry(search.old_list).or_insert_with_key(|list| known_identities(log, *list));
+        let known = self.known_identities.entry(search.old_list);
+        let known = known.or_insert_with(|| log.identities_of_list(search.old_list));
         let by_shape = unknown.by_search.entry(search).or_insert_with(|| unknown_elements(log, present, lists, known));
         let equal = by_shape.get_mut(&old.first_shape(written).unwrap_or_default())?;
 
@@ -87,10 +93,6 @@ impl<'a> UnknownElements<'a> {
     pub(super) const fn new(present: TreeRef<'a>) -> Self {
         Self { present, by_search: BTreeMap::new() }
     }
-}
-
-fn known_identities(log: &OldLog, list: Serial) -> BTreeSet<Digest> {
-    log.tree().slots(list).flat_map(|slot| log.identities(slot)).collect()
 }
 
 fn unknown_elements(

@@ -28,7 +28,7 @@ pub(super) struct Traces {
     changes: BTreeMap<usize, ChangeTrace>,
     adopted: AdoptedDuplicates,
     /// The old values that the document shows as conflicts.
-    as_rivals: BTreeSet<Serial>,
+    as_rivals: BTreeSet<Id>,
     seen_attempts: SeenAttempts,
 }
 
@@ -130,7 +130,12 @@ impl Traces {
         trace.may_have_other_identities = change.inserts_by_diff;
     }
 
-    pub(super) fn mark_replayed(&mut self, change: &LateChange, present: &DocumentState, as_rivals: BTreeSet<Serial>) {
+    /// Call when the old log has another window.
+    pub(super) fn forget_lists(&mut self) {
+        self.adopted.forget_lists();
+    }
+
+    pub(super) fn mark_replayed(&mut self, change: &LateChange, present: &DocumentState, as_rivals: Vec<Id>) {
         let trace = self.changes.entry(change.index).or_default();
         trace.links = links::find(&present.receipts, change.name());
         trace.is_fresh = true;
@@ -349,7 +354,7 @@ impl<'a> Counterparts<'a> {
         let log = self.old;
         let old = log.tree();
         let mut has_arrived = false;
-        for &duplicate in log.duplicates(value) {
+        for duplicate in log.duplicates(value) {
             let [own, theirs] = [value, duplicate].map(|value| self.containers(old.container(value)));
             if !log.has_reached(old.id(duplicate), self.present) || !own.iter().any(|list| theirs.contains(list)) {
                 continue;
@@ -375,7 +380,7 @@ impl<'a> Counterparts<'a> {
 
     /// Takes a present element as the counterpart of the one with this old value.
     fn adopt(&mut self, written: Serial, element: Serial) {
-        self.traces.adopted.set(self.old.tree().slot_of(written), self.tree().id(element));
+        self.traces.adopted.set(self.old.tree().id(self.old.tree().slot_of(written)), self.tree().id(element));
         if let Some(change) = self.old.change_of(written) {
             self.traces.changes.entry(change.index).or_default().has_unlinked_values = true;
         }
@@ -407,7 +412,7 @@ impl<'a> Counterparts<'a> {
 
     /// Whether the document has an old value as a rival.
     pub(super) fn is_shown_as_rival(&self, value: Serial) -> bool {
-        self.traces.as_rivals.contains(&value)
+        self.traces.as_rivals.contains(&self.old.tree().id(value))
     }
 
     /// The markers of these present insertions that no move has superseded.
@@ -499,7 +504,7 @@ impl<'a> Counterparts<'a> {
     fn insertions_in(&mut self, list: Serial, insertion: Serial) -> BTreeSet<Serial> {
         let old = self.old.tree();
         let tree = self.tree();
-        let id = self.traces.adopted.get(insertion).unwrap_or_else(|| old.id(insertion));
+        let id = self.traces.adopted.get(old.id(insertion)).unwrap_or_else(|| old.id(insertion));
         let by_id = tree.pool.serial(id).and_then(|operation| tree.position_of(operation));
         let mut found: BTreeSet<Serial> = by_id.into_iter().filter(|slot| tree.container(*slot) == list).collect();
         for identity in self.old.identities(insertion) {

@@ -123,9 +123,7 @@ fn ends_shown_life(delete: &LateChange, found: &Counterparts<'_>) -> bool {
     }
 
     // The replay of a recreation ends the earlier life by itself.
-    let recreations = || old.state().roots.shown.iter().filter(|root| old.shows(**root));
-    let is_recreated = |root: Serial| recreations().any(|later| old.replaced_by(*later).contains(&root));
-    old.roots_of(delete).any(|root| found.root(root).is_some() && !old.shows(root) && !is_recreated(root))
+    old.roots_of(delete).any(|root| found.root(root).is_some() && !old.shows(root) && !old.is_recreated(root))
 }
 
 /// The lives into which a change has written. One that adds nothing belongs to the latest life that it has seen.

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::old_log::{LateChange, OldLog};
+use super::old_log::{LateChange, OldLog, path_of};
 use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::trees::{Serial, TreeRef};
+use crate::documents::automerge::trees::Serial;
 
 /// The indexes of those late changes.
 #[derive(Debug, Default)]
@@ -19,12 +19,10 @@ pub(super) struct RetriedPuts {
 
 impl RetriedPuts {
     pub(super) fn new(old: &OldLog, present: &DocumentState) -> Self {
-        let tree = old.tree();
         let mut puts = Self::default();
         for change in old.changes().iter().filter(|change| change.inserts_by_diff && change.is_retried_in(present)) {
-            let positions = change.added.iter().filter(|added| tree.is_position(**added));
-            for list in positions.map(|position| tree.container(*position)).collect::<BTreeSet<_>>() {
-                puts.by_array.entry(path(tree, list)).or_default().insert(change.index);
+            for path in &change.extended_arrays {
+                puts.by_array.entry(path.clone()).or_default().insert(change.index);
             }
             puts.last = Some(change.index);
         }
@@ -38,12 +36,7 @@ impl RetriedPuts {
     /// The first one after a change that has inserted into the array of this old value.
     pub(super) fn next_into<'a>(&self, old: &'a OldLog, value: Serial, after: &LateChange) -> Option<&'a LateChange> {
         let index =
-            self.by_array.get(&path(old.tree(), old.tree().container(value)))?.range(after.index + 1..).next()?;
+            self.by_array.get(&path_of(old.tree(), old.tree().container(value)))?.range(after.index + 1..).next()?;
         Some(&old.changes()[*index])
     }
-}
-
-/// The names of the fields around a list. Indexes do not matter, because a body has all of an array or none of it.
-fn path(tree: TreeRef<'_>, list: Serial) -> Vec<String> {
-    tree.names_around(list).map(str::to_owned).collect()
 }

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use super::counterparts::{Counterparts, Traces};
 use super::fate::{self, Fate};
 use super::old_log::{LateChange, OldLog};
@@ -10,6 +12,7 @@ use super::permit::Permit;
 use super::retried_puts::RetriedPuts;
 use super::translation::Translation;
 use super::unseen_duplicates::KnownDuplicates;
+use super::windows::Windows;
 use super::{fields, naming};
 use crate::documents::automerge::document::AutomergeDocument;
 use crate::documents::automerge::state::DocumentState;
@@ -75,6 +78,8 @@ pub(crate) struct Outcome {
 #[derive(Debug)]
 pub(crate) struct Replay {
     old: OldLog,
+    /// `None` if `old` has the whole log.
+    windows: Option<Windows>,
     cursor: ReplayCursor,
 }
 
@@ -87,6 +92,8 @@ struct ReplayCursor {
     outcome: Outcome,
     /// The changes that have got no replay of their own. The end of the slice records them.
     unrecorded: ReplayRecord,
+    /// The progress that the ends of earlier slices have recorded for such changes.
+    skipped: ReplayRecord,
     /// How many changes were written, and the original of the last replay.
     written: u64,
     last_replayed: Option<usize>,
@@ -124,12 +131,29 @@ impl Outcome {
 
 impl Replay {
     pub(crate) fn new(old: OldLog) -> Self {
-        Self { old, cursor: ReplayCursor::default() }
+        Self { old, windows: None, cursor: ReplayCursor::default() }
+    }
+
+    /// The replay of a long log, of which it has read no change yet. `base` is the document at its base snapshot.
+    pub(crate) fn in_windows(base: &AutomergeDocument, windows: Windows) -> Option<Self> {
+        let (_, state) = base.built.source().restarted().ok()?;
+        Some(Self { windows: Some(windows), ..Self::new(OldLog::from_state(state)) })
+    }
+
+    /// The log indexes of the changes that [`Replay::read`] must get before the next slice can run.
+    pub(crate) fn wanted(&self) -> &[u32] {
+        self.windows.as_ref().map_or(&[], |windows| windows.wanted(&self.old, self.cursor.next))
+    }
+
+    /// Takes the [wanted](Replay::wanted) changes, in that order. `None` means that the log cannot be read in windows.
+    pub(crate) fn read(&mut self, chunks: &[Bytes]) -> Option<()> {
+        self.cursor.traces.forget_lists();
+        self.windows.as_mut()?.read(&mut self.old, self.cursor.next, chunks)
     }
 
     /// Replays the next slice. Returns `None` if the content has become unusable.
     pub(crate) fn run(&mut self, destination: &mut dyn ReplayDestination, permit: &Permit) -> Option<ReplayProgress> {
-        let Self { old, cursor } = self;
+        let Self { old, cursor, .. } = self;
         let present = destination.document()?.built.state();
 
         // A full disk or another rebuild can have taken the earlier slices back.
@@ -155,7 +179,8 @@ impl Slice<'_> {
         // room of the edits, they would fill further slices, and every further replay would write more than the last.
         let mut room_for_edits = self.permit.slice_changes();
         let mut room_for_silent = SLICE_CHANGES;
-        while let Some(change) = changes.get(self.cursor.next) {
+        while self.old.window().contains(&self.cursor.next) {
+            let change = &changes[self.cursor.next];
             let room = if change.is_silent { &mut room_for_silent } else { &mut room_for_edits };
             if *room == 0 {
                 break;
@@ -226,9 +251,10 @@ impl Slice<'_> {
         // life.
         let mut record = self.replay_record_of(change);
         if change.created.is_some() {
-            let ReplayCursor { unrecorded, outcome, .. } = &*self.cursor;
+            let ReplayCursor { skipped, unrecorded, outcome, .. } = &*self.cursor;
             let is_ended = |actor: &ActorBytes| *actor != change.name().0 && !outcome.awaited.contains_key(actor);
-            record.add_progress(unrecorded.changes.iter().copied().filter(|(actor, _)| is_ended(actor)));
+            let without_replay = skipped.changes.iter().chain(&unrecorded.changes).copied();
+            record.add_progress(without_replay.filter(|(actor, _)| is_ended(actor)));
         }
 
         let present = &*self.destination.document()?.built.state();
@@ -251,7 +277,8 @@ impl Slice<'_> {
         sometimes!("replayed for another author", !self.is_own(change));
 
         let present = &*self.destination.document()?.built.state();
-        self.cursor.traces.mark_replayed(change, present, as_rivals);
+        let as_rivals = as_rivals.into_iter().map(|value| self.old.tree().id(value));
+        self.cursor.traces.mark_replayed(change, present, as_rivals.collect());
         self.cursor.outcome.has_written = true;
         self.latest = self.latest.max(change.wall);
         planted!(self.permit.faults, ReplayUnrecorded, return Some(()));
@@ -273,6 +300,7 @@ impl Slice<'_> {
         }
 
         let record = std::mem::take(&mut self.cursor.unrecorded);
+        self.cursor.skipped.add_progress(record.changes.iter().copied());
         let editor = self.old.changes()[..self.cursor.next].iter().rev().find_map(LateChange::user);
         let by = ReplayWrite { wall: self.latest, editor, ..ReplayWrite::default() };
         if document.legacy_value.is_some() {

@@ -179,7 +179,7 @@ impl<'a> Translation<'a> {
             // The contents of a new value follow that value. Two attempts of a JSON Patch insert one element, so the
             // other attempt stands for this one.
             let is_inserted = self.attempts.is_retried_patch() && self.old.is_position(value);
-            if !self.is_own(parent) && !is_inserted && self.old.uncovered_at(value, true, &|_| false).is_some() {
+            if !self.is_own(parent) && !is_inserted && self.found.old.stays_uncovered(value) {
                 self.strand(value);
             }
             return;
@@ -346,7 +346,7 @@ impl<'a> Translation<'a> {
             && let Some(map) = self.destination(self.old.container(counter))
         {
             self.draft.put(Target::field(map, &self.old.name(self.old.slot_of(counter)).into()), Atom::Counter(by));
-        } else if self.old.tally(counter).is_some_and(|tally| tally.uncovered.contains_key(&self.change.actor())) {
+        } else if self.found.old.has_uncovered_increment(counter, &self.change.actor()) {
             self.strand(counter);
         }
     }
@@ -390,7 +390,7 @@ impl<'a> Translation<'a> {
         let RivalPlace { mut target, mut anchor, slots } = self.place_of_rival(slot);
         let mut listed: Vec<Serial> = self.present.stranded_values(&slots).collect();
         listed.retain(|value| !self.draft.overwrites(*value));
-        for value in self.found.old.state().view_reader().as_conflict(&[removed]) {
+        for value in log.as_conflict(removed) {
             // Another server may have replayed an earlier edit of this value, and so have written the rival.
             if listed.iter().any(|listed| Shown::new(self.present, &[*listed]).equals(&value, Equality::Value)) {
                 continue;

@@ -75,7 +75,7 @@ impl KnownDuplicates {
 fn in_old_log(value: Serial, change: &LateChange, found: &mut Counterparts<'_>) -> Serials {
     let log = found.old;
     let mut counterparts = Serials::new();
-    for &duplicate in log.duplicates(value) {
+    for duplicate in log.duplicates(value) {
         if !log.state().history.sees(&change.stamp.clock, log.tree().id(duplicate)) {
             counterparts.extend(found.values(duplicate));
         }

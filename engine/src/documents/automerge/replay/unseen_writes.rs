@@ -46,38 +46,43 @@ impl<'s, 'a> UnseenWrites<'s, 'a> {
     }
 
     fn has_seen(&self, value: Serial) -> bool {
-        let old = self.found.old.tree();
-        let Some(original) = self.original(value) else {
-            // If the old log has had the value, its base snapshot has dropped it as overwritten.
-            let Id { author, counter } = self.found.tree().id(value);
-            return self.found.old.state().history.applied_prefix(&author).last_op >= counter;
+        let log = self.found.old;
+        let old = log.state().trees.merged();
+        let id = self.original(value);
+        let Some(original) = old.find(id) else {
+            // If the old log has had the value, it has dropped it as overwritten.
+            return log.state().history.applied_prefix(&id.author).last_op >= id.counter;
         };
 
         // A removal marks what it has seen as covered. A recreation does not.
-        !old.is_live(original)
-            || old.has(original, Flag::Covered)
-            || self.found.old.is_seen_by_recreation(old.id(original))
+        !old.is_live(original) || old.has(original, Flag::Covered) || log.is_seen_by_recreation(id)
     }
 
     /// A base snapshot keeps only the sum of a counter's increments, so this compares totals.
     fn has_unseen_increments(&mut self, counter: Serial) -> bool {
-        let old = self.found.old.tree();
+        let log = self.found.old;
         let tree = self.found.tree();
         if tree.tally(counter).is_none_or(|tally| tally.uncovered.is_empty()) {
             return false;
         }
-        let Some(original) = self.original(counter) else { return true };
+        let id = self.original(counter);
+        let Some(original) = log.tree().find(id) else { return true };
 
         let mut counterparts = self.found.values(original);
         if counterparts.is_empty() {
             counterparts = Serials::from([counter]);
         }
+
+        // A concurrent increment can follow in a later window.
+        let (old, original) =
+            log.at_end(original).map_or((log.tree(), original), |at| (log.state().trees.merged(), at));
         let mut uncovered = old.tree.tally(original).into_iter().flat_map(|tally| tally.uncovered.values());
         Shown::new(tree, &counterparts).value() != Shown::new(old, &[original]).value()
-            || uncovered.any(|increment| !self.found.old.is_seen_by_recreation(increment.id))
+            || uncovered.any(|increment| !log.is_seen_by_recreation(increment.id))
     }
 
-    fn original(&self, value: Serial) -> Option<Serial> {
-        self.originals.get(&value).copied().or_else(|| self.found.old.tree().find(self.found.tree().id(value)))
+    /// The id that a present value has in the old log, if it is there.
+    fn original(&self, value: Serial) -> Id {
+        self.originals.get(&value).map_or_else(|| self.found.tree().id(value), |old| self.found.old.tree().id(*old))
     }
 }

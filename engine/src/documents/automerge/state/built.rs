@@ -133,13 +133,9 @@ impl Built {
     }
 
     /// See [`Document::checkpoint`](crate::documents::Document::checkpoint).
-    pub(crate) fn checkpoint(
-        &mut self,
-        awaited: &BTreeSet<ChangeHash>,
-        bytes_min: usize,
-    ) -> Result<Option<Bytes>, NotApplied> {
+    pub(crate) fn checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>) -> Result<Option<Bytes>, NotApplied> {
         let (source, state) = self.parts();
-        let is_made = source.checkpoint(state, awaited, bytes_min)?;
+        let is_made = source.checkpoint(state, awaited)?;
         Ok(source.image().filter(|_| is_made).map(|image| image.bytes().clone()))
     }
 

@@ -8,7 +8,7 @@
 //! 4. It records what a server may have to correct: concurrent attempts of one request, and silent changes.
 //! 5. It remembers the receipt of the client's request, so that a retry does not count twice.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,7 @@ use super::frontiers::Frontiers;
 use super::repeats::Repeats;
 use super::replays::{ConcurrentReplays, ReplayedChange};
 use super::revivals::Revivals;
+use super::snapshot;
 use crate::documents::automerge::format::{Author, Id, Increment, Note, Original, Receipts, author, links, note};
 use crate::documents::automerge::read::{Object, Shown, ViewReader};
 use crate::documents::automerge::trees::{
@@ -28,6 +29,7 @@ use crate::documents::automerge::trees::{
 use crate::documents::json::{Size, pointer_tokens};
 use crate::documents::lineage::Replayed;
 use crate::documents::{ACTOR_BYTES, ChangeHeader, ChangeKind, OPERATION_COUNTER_MAX};
+use crate::identity::ChangeHash;
 
 /// A state is serialised as an [image](super::image).
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -118,6 +120,21 @@ impl DocumentState {
         self.follow_lives();
         self.forget_drift();
         self.may_drift_anywhere = true;
+    }
+
+    /// Keeps only the values that are live at the heads, or after one of the `wanted` changes. After `None`, the state
+    /// is unusable.
+    pub(crate) fn prune(&mut self, wanted: impl Iterator<Item = ChangeHash>) -> Option<()> {
+        /// With more frontiers, a pruning would take long and drop little.
+        const FRONTIERS_MAX: usize = 1_024;
+
+        self.frontiers.advance(&self.history, wanted);
+        if self.frontiers.kept().len() <= FRONTIERS_MAX { snapshot::prune(self) } else { Some(()) }
+    }
+
+    /// The [repeats](super::repeats), and the changes that they repeat. No pruning may drop their versions.
+    pub(crate) const fn repeated(&self) -> &BTreeSet<ChangeHash> {
+        self.repeats.changes()
     }
 
     /// The document as reads show it.

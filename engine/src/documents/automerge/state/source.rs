@@ -20,16 +20,12 @@ use bytes::Bytes;
 use super::document_state::{DocumentState, Invalid, Rules};
 use super::held::HeldChange;
 use super::image::{Origin, StateImage};
-use super::snapshot;
 use crate::documents::automerge::format::{chunk, note};
 use crate::documents::automerge::trees::{History, TreeStep, TreeSteps};
 use crate::documents::gate::BYTES_PER_OP;
 use crate::documents::{Authored, ChangeHeader, NotApplied, Quarantine};
 use crate::identity::ChangeHash;
 use crate::marks::upkeep;
-
-/// With more frontiers, a pruning would take long and drop little.
-const FRONTIERS_MAX: usize = 1_024;
 
 /// A state is pruned once it has `ops` operations, plus `ops_per_value` for each value that it shows. A text counts
 /// as one more of each for every [`BYTES_PER_OP`].
@@ -192,17 +188,20 @@ impl Source {
         self.pinned.extend(versions);
     }
 
-    /// Replaces the changes with a checkpoint, if they have `bytes_min` or more. Returns whether it has done so.
+    /// Whether the changes have `bytes_min` or more, and outweigh the work of a checkpoint.
+    pub(crate) fn is_checkpoint_due(&self, bytes_min: usize) -> bool {
+        self.bytes >= bytes_min.max(self.threshold.growth as usize * self.image_bytes())
+    }
+
+    /// Replaces the changes with a checkpoint. Returns whether it has done so.
     ///
     /// The guesses for legacy changes need all of them, so those stay.
     pub(super) fn checkpoint(
         &mut self,
         state: &mut DocumentState,
         awaited: &BTreeSet<ChangeHash>,
-        bytes_min: usize,
     ) -> Result<bool, NotApplied> {
-        let amortised_bytes = self.threshold.growth as usize * self.image_bytes();
-        if self.bytes < bytes_min.max(amortised_bytes) || self.has_legacy_changes {
+        if self.has_legacy_changes {
             return Ok(false);
         }
         self.prune(state, awaited.iter()).ok_or(NotApplied::Invalid)?;
@@ -317,11 +316,8 @@ impl Source {
     /// state is unusable.
     fn prune<'a>(&mut self, state: &mut DocumentState, awaited: impl Iterator<Item = &'a ChangeHash>) -> Option<()> {
         self.pinned.extend(state.repeats.changes());
-        state.frontiers.advance(&state.history, awaited.copied().chain(self.pinned.iter().copied()));
+        state.prune(awaited.copied().chain(self.pinned.iter().copied()))?;
         upkeep!("pruned between branches", state.frontiers.kept().len() > 1);
-        if state.frontiers.kept().len() <= FRONTIERS_MAX {
-            snapshot::prune(state)?;
-        }
         self.pruned_ops = ops_of(state);
         Some(())
     }

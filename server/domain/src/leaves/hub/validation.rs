@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, ChangeHeader, ChangeKind, Document, Editor, Malformed};
-use knot_engine::transfer::{Rejection, Scan, StoredDocument};
+use knot_engine::transfer::{Checked, Rejection, Scan, StoredDocument};
 use knot_engine::{ChangeHash, NodeId};
 
 use crate::documents::rules::{DocumentRules, Growth, RuleError};
@@ -24,14 +24,14 @@ pub(super) fn validate_changes(
     author: (NodeId, Option<&Editor>),
     rules: &DocumentRules,
 ) -> Result<ValidChanges, Rejection> {
-    let (count, after) = stored.checked_value::<AutomergeDocument>(scan, changes, author)?;
+    let Checked { count, before, after, .. } = stored.checked_value::<AutomergeDocument>(scan, changes, author)?;
     if rules.is_empty() {
         return Ok(ValidChanges { count, growth: Ok(Growth::default()) });
     }
 
     let after = if stays_live(stored, &changes[..count])? { Some(&after) } else { None };
     let before = if stored.is_live() {
-        Some(stored.intact_value::<AutomergeDocument>(scan).ok_or(Rejection::Outdated)?)
+        Some(before.or_else(|| stored.intact_value::<AutomergeDocument>(scan)).ok_or(Rejection::Outdated)?)
     } else {
         None
     };

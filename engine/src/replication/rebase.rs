@@ -153,8 +153,9 @@ impl StoredDocument {
     /// Replays a branch on a copy of the stored document, and returns the result without storing it.
     pub fn preview(&self, scan: Scan<'_>, branch: &Branch) -> Result<Preview, EditError> {
         without_panic(|| {
+            let survey = LogSurvey::new(LogRows { document: self, scan });
             let mut document = match self.record {
-                Some(_) => self.content::<AutomergeDocument>(scan).ok_or(EditError::Busy)?,
+                Some(_) => survey.find(|tail| tail.build(&tail.applied()))?.ok_or(EditError::Busy)?,
                 None => AutomergeDocument::new(&self.id),
             };
 

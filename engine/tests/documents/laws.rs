@@ -152,3 +152,22 @@ fn a_move_supersedes_only_the_moves_of_creations_that_its_author_read() {
         assert_eq!(allowed, [true, !is_early_move_shown, false]);
     }
 }
+
+#[test]
+fn the_model_lets_an_increment_of_two_equal_numbers_belong_to_one() {
+    let set = |number: Value| Edit::MergePatch(json!({"n": number}));
+    let add = |by: i64| Edit::Increment { pointer: "/n".to_owned(), by };
+
+    let mut history = History::default();
+    let first = history.write(&[], &Edit::Put(json!({"other": 0})));
+    let counter = history.write(&[first], &add(64));
+    let equal = [history.write(&[first], &set(json!(1_000))), history.write(&[first], &set(json!(1_000)))];
+    let increment = history.write(&equal, &add(8));
+
+    // One of these removes the number that the engine has incremented.
+    for removed in equal {
+        let heads = [counter, increment, history.write(&[removed], &set(Value::Null))];
+        let (_, actual) = history.replica(&heads);
+        assert_eq!(history.model.clone().read(&heads, &actual), Ok(()));
+    }
+}

@@ -345,8 +345,10 @@ impl Evaluator<'_> {
         let Some(begun) = groups.iter().position(|group| self.operations[group[0]].action == Action::Begin) else {
             return groups;
         };
-        let is_zero = |set: Id| self.operations.value(set).is_some_and(|start| *start == 0);
-        let adds = |at: &usize| *at != begun && (self.is_counter(&groups[*at]) || is_zero(groups[*at][0]));
+        let adds = |at: &usize| {
+            let is_zero = self.operations.value(groups[*at][0]).is_some_and(|start| *start == 0);
+            *at != begun && (is_zero || self.is_counter(&groups[*at]))
+        };
         let others: Vec<usize> = (0..groups.len()).filter(adds).collect();
         if let Some(other) = self.choices.pick(&others) {
             let sets = groups[begun].clone();
@@ -368,9 +370,11 @@ impl Evaluator<'_> {
         !self.overwriters[one].contains(&other) && !self.overwriters[other].contains(&one)
     }
 
-    fn is_counter(&self, sets: &[Id]) -> bool {
-        let mut inside = sets.iter().flat_map(|set| &self.inside[*set]);
-        inside.any(|id| matches!(self.operations[*id].action, Action::Increment(_)))
+    /// An increment of equal numbers makes only its home a counter, once a write has parted them.
+    fn is_counter(&mut self, sets: &[Id]) -> bool {
+        let mut increments: Vec<Id> = sets.iter().flat_map(|set| &self.inside[*set]).copied().collect();
+        increments.retain(|id| matches!(self.operations[*id].action, Action::Increment(_)));
+        increments.into_iter().any(|id| self.is_under(id, sets))
     }
 
     /// Adds any of the `dead` documents that merge with a revived `group`. The laws allow them to return too, although

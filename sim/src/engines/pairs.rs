@@ -267,7 +267,13 @@ impl Pairs {
             return;
         }
 
+        // So is an empty server that has joined such a server's cluster since its restart.
         let Some(running) = cluster.nodes[from.node].running.as_ref() else { return };
+        let peer = cluster.nodes[closed.node].running.as_ref();
+        if peer.is_some_and(|peer| peer.engine.cluster() != running.engine.cluster()) {
+            return;
+        }
+
         let kept = running.engine.stream_to(cluster.id_of(closed.node));
         let kept = kept.and_then(|kept| cluster.streams.peer_process(from, kept));
         if let Some(kept) = kept

@@ -10,7 +10,7 @@
 //! ```
 
 use knot_testkit::laws::{self, Rejection};
-use knot_testkit::{components, partitions, returns};
+use knot_testkit::{branches, components, partitions, returns};
 use serde::{Deserialize, Serialize};
 
 use crate::results::panics::caught_as_text;
@@ -40,6 +40,8 @@ pub(crate) enum ReferenceModel {
     Bases,
     /// Deadlines, purges and causal tokens across a partition, against the manual.
     Partitions,
+    /// Long branches of three servers, against their last rewrites and a bound on memory.
+    Branches,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -76,6 +78,7 @@ impl ReferenceCheck {
             ReferenceModel::Returns => returns::run(seed),
             ReferenceModel::Bases => returns::bases::run(seed),
             ReferenceModel::Partitions => partitions::run(seed),
+            ReferenceModel::Branches => branches::run(seed),
         })?
     }
 }

@@ -6,6 +6,8 @@
 #![deny(missing_docs)]
 
 #[doc(hidden)]
+pub mod branches;
+#[doc(hidden)]
 #[expect(clippy::unwrap_used, reason = "a panic fails the test or the run")]
 pub mod cluster;
 pub mod components;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, IdempotencyKey, Scope, Signature};
 use knot_engine::{EditRequest, Limits, Retention, Wall, knobs};
+use knot_measure::sampled;
 use knot_testkit::{Disk, TestNode, id};
 use serde_json::{Value, json};
 
@@ -196,4 +197,11 @@ fn a_change_that_builds_on_a_dropped_version_is_merged() {
     assert_eq!(node.read(&document()), Ok(merged(&changes)));
     assert_eq!(node.engine.quarantined_changes(), 0);
     assert_loads_are_pages(&node);
+}
+
+#[test]
+fn drawn_partitions_merge_within_the_bound_on_memory() {
+    for seed in 0..sampled(40) {
+        assert_eq!(knot_testkit::branches::run(seed), Ok(()), "seed {seed}");
+    }
 }

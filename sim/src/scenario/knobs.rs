@@ -26,6 +26,11 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("bulk_creations", &[2, 4], "the creations that count as a bulk load"),
     knob("inline_bytes", &[0, 300], "the changes that the engine applies without a job"),
     knob("log_page_bytes", &[1, 400, 3000], "the changes that a document loads or keeps unapplied at a time"),
+    knob(
+        "pruning_ops",
+        &[1, 100],
+        "the operations that a state may have besides those for its size, before it is pruned",
+    ),
     knob("large_document_bytes", &[1, 2000], "the size from which the cache counts a document as large"),
     knob("token_searched_changes", &[1, 4], "the changes that a causal token is sought in, before the log is read"),
     knob("expiry_checked", &[1, 3], "the expired documents in one check with the peers"),

@@ -81,7 +81,7 @@ fn a_campaign_continues_from_the_kept_runs_and_leaves_other_files_alone() {
 fn the_file_of_a_reference_model_replays_but_does_not_shrink() {
     let folder = folder("reference");
     let file = folder.join("reference.toml");
-    for model in ["components", "laws", "returns", "bases", "partitions"] {
+    for model in ["components", "laws", "returns", "bases", "partitions", "branches"] {
         std::fs::write(&file, format!("reference = {{ model = '{model}', seed = 7 }}")).expect("written");
         assert_eq!(printed(&["replay", path(&file)], 0).trim_end(), "PASSED     seed 7");
     }

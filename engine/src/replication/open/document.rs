@@ -333,7 +333,10 @@ impl<D: Document> OpenDocument<D> {
     pub(super) fn weigh(&self) -> Weight {
         let unapplied = self.unapplied_bytes();
         let rendered = self.rendered.as_ref().map_or(0, |rendered| rendered.json.len());
-        let content = if let ContentState::Ready(document) = &self.state { document.weight() } else { 0 };
+        let content = match &self.state {
+            ContentState::Ready(document) | ContentState::AwaitsPage(document, _) => document.weight(),
+            ContentState::Absent | ContentState::Loading(_) | ContentState::InJob(_) | ContentState::Rewriting => 0,
+        };
         Weight {
             log_bytes: OPEN_BYTES + self.log.as_ref().map_or(0, Log::weight),
             content_bytes: content + unapplied + rendered + self.base.as_deref().map_or(0, Base::weight),

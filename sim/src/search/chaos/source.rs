@@ -24,6 +24,8 @@ pub(crate) enum Source {
     Returns,
     /// Deadlines, purges and causal tokens across a partition, against the manual.
     Partitions,
+    /// Long branches with small limits, against their last rewrites and a bound on memory.
+    Branches,
     /// Level 1: a few seconds of faults.
     Tiny,
     /// Level 1: up to 20 servers, and runs of up to minutes.
@@ -75,7 +77,7 @@ impl Source {
             Self::Trimming => 7,
             Self::Tiny | Self::Returns => 5,
             Self::Away | Self::Components => 3,
-            Self::Leaves | Self::Expiry | Self::Laws | Self::Partitions => 2,
+            Self::Leaves | Self::Expiry | Self::Laws | Self::Partitions | Self::Branches => 2,
             Self::Grants | Self::Engines | Self::Retries | Self::Automerge | Self::Servers => 1,
         }
     }
@@ -116,6 +118,7 @@ impl Source {
             Self::Returns if is_variant => reference(ReferenceModel::Bases),
             Self::Returns => reference(ReferenceModel::Returns),
             Self::Partitions => reference(ReferenceModel::Partitions),
+            Self::Branches => reference(ReferenceModel::Branches),
 
             Self::Tiny => self.draw_plain(seed, Profile::Mixed, Some(Length::Tiny), DocumentKind::Model),
             Self::Engines => self.draw_plain(seed, Profile::Mixed, None, DocumentKind::Model),

@@ -30,7 +30,7 @@ pub(crate) struct Built {
 type RefusedCandidate = (ChangeHash, Quarantine);
 
 impl Built {
-    pub(crate) const fn new(genesis: ChangeHash) -> Self {
+    pub(crate) fn new(genesis: ChangeHash) -> Self {
         Self { source: Source::new(genesis, None), state: None }
     }
 

@@ -25,6 +25,7 @@ use crate::documents::automerge::trees::{History, TreeStep, TreeSteps};
 use crate::documents::gate::BYTES_PER_OP;
 use crate::documents::{Authored, ChangeHeader, NotApplied, Quarantine};
 use crate::identity::ChangeHash;
+use crate::knob;
 use crate::marks::upkeep;
 
 /// A state is pruned once it has `ops` operations, plus `ops_per_value` for each value that it shows. A text counts
@@ -40,7 +41,9 @@ struct PruningThreshold {
 
 impl PruningThreshold {
     /// Pruning copies the state, which costs about as much as applying ten operations for each value.
-    const DEFAULT: Self = Self { ops: 20_000, ops_per_value: 8, growth: 2 };
+    fn usual() -> Self {
+        Self { ops: knob!("pruning_ops", 20_000), ops_per_value: 8, growth: 2 }
+    }
 }
 
 /// A document's snapshot or checkpoint, if it has one, and the changes after it.
@@ -65,7 +68,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub(crate) const fn new(genesis: ChangeHash, image: Option<StateImage>) -> Self {
+    pub(crate) fn new(genesis: ChangeHash, image: Option<StateImage>) -> Self {
         Self {
             genesis,
             image,
@@ -74,7 +77,7 @@ impl Source {
             changes: Vec::new(),
             bytes: 0,
             has_legacy_changes: false,
-            threshold: PruningThreshold::DEFAULT,
+            threshold: PruningThreshold::usual(),
             pinned: BTreeSet::new(),
             pruned_ops: 0,
         }

@@ -20,6 +20,7 @@ fn random_branches_read_and_need_corrections_as_without_pruning() {
         let replicas = random_branches(&mut draw);
 
         // Each replica has the changes in another order.
+        let mut readings = Vec::new();
         for replica in &replicas {
             let changes = with_headers(&replica.changes);
             let restart = draw.index(changes.len());
@@ -28,10 +29,14 @@ fn random_branches_read_and_need_corrections_as_without_pruning() {
             let mut whole = unpruned(&replica.changes);
 
             assert_eq!((pruned.value(), pruned.conflicts()), (whole.value(), whole.conflicts()), "seed {seed}");
+            readings.push((whole.value(), whole.conflicts()));
+
             let due = corrections(&mut whole);
             assert_eq!(corrections(&mut pruned), due, "seed {seed}");
             corrected += due.len();
         }
+        readings.dedup();
+        assert_eq!(readings.len(), 1, "seed {seed}: {readings:?}");
     }
     assert!(corrected > 0);
 }

@@ -68,6 +68,26 @@ fn a_retry_inserts_once_what_its_patch_has_added_and_moved() {
 }
 
 #[test]
+fn two_moves_of_one_value_are_removed_together_only_if_both_have_a_key() {
+    let shift = Edit::JsonPatch(json!([{"op": "move", "from": "/x", "path": "/l/-"}]));
+    for keys in [[None, None], [Some(0), None], [None, Some(1)], [Some(0), Some(1)]] {
+        let [mut a, mut b] = [1, 2].map(Auto::new);
+        a.put(json!({"x": "v", "l": []}));
+        b.pull(&a);
+        for (replica, key) in [&mut a, &mut b].into_iter().zip(keys) {
+            match key {
+                Some(number) => send(replica, &shift, number),
+                None => drop(replica.edit(&shift)),
+            }
+        }
+        a.edit(&Edit::JsonPatch(json!([{"op": "remove", "path": "/l/0"}])));
+
+        exchange(&mut a, &mut b);
+        assert_eq!(a.doc.value()["l"], if keys.contains(&None) { json!(["v"]) } else { json!([]) }, "{keys:?}");
+    }
+}
+
+#[test]
 fn a_retry_brings_back_nothing_of_an_element_that_was_edited_or_removed() {
     let append = Edit::JsonPatch(json!([{"op": "add", "path": "/l/-", "value": {"state": "new", "tags": ["x"]}}]));
     for (later, expected) in [

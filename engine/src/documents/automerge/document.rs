@@ -373,8 +373,8 @@ impl AutomergeDocument {
 
     /// Returns the compacted document and its snapshot, unless compaction would alter reads.
     fn compacted(&mut self, cut: &Cut) -> Option<(Self, Bytes)> {
-        let source = self.built.source();
-        let (snapshot_bytes, later) = snapshot_at(source, cut)?;
+        let (source, state) = self.built.parts();
+        let (snapshot_bytes, later) = snapshot_at(source, state, cut)?;
 
         let mut document = Self::from_snapshot(source.genesis(), cut, &snapshot_bytes)?;
         document.apply(&later).ok()?;
@@ -391,7 +391,7 @@ fn origin(genesis: ChangeHash, snapshot: Option<(&Cut, &Bytes)>) -> Origin {
 }
 
 /// Encodes the state at `cut`, and returns it with the changes after the cut.
-fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
+fn snapshot_at(whole: &Source, whole_state: &DocumentState, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
     // The cut names the last change of each actor before it, so sequence numbers tell on which side a change lies.
     let mut last_seqs: BTreeMap<&[u8], u64> = BTreeMap::new();
     for kept in cut.kept() {
@@ -401,7 +401,8 @@ fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
     let is_before = |header: &ChangeHeader| last_seqs.get(&header.actor.0[..]).is_some_and(|seq| header.seq <= *seq);
 
     let later: Vec<&HeldChange> = whole.changes().iter().filter(|change| !is_before(&change.header)).collect();
-    if legacy::forbids_cut(cut, &later) {
+    let is_later = |hash: &ChangeHash| later.iter().any(|change| change.header.hash == *hash);
+    if legacy::forbids_cut(cut, &later) || whole_state.repeats.forbids_cut(is_later) {
         return None;
     }
 

@@ -54,7 +54,7 @@ pub(crate) struct DocumentState {
     /// The concurrent replays of one late change.
     pub(crate) replays: ConcurrentReplays,
     /// The changes that depend on what a concurrent one has written.
-    pub(super) repeats: Repeats,
+    pub(crate) repeats: Repeats,
     /// The state began at a base snapshot of release 0.1.0, which drops notes. Later notes may name what it lacks.
     pub(super) may_lack_notes: bool,
 }
@@ -228,7 +228,7 @@ impl DocumentState {
         note: Option<&Note>,
         stamp: &Stamp,
     ) -> MergeOutcome {
-        let Self { history, trees, roots, may_lack_notes, .. } = self;
+        let Self { history, trees, roots, repeats, may_lack_notes, .. } = self;
         trees.pool.add_ids(first, change.serials.len);
 
         // Each creation of the document has its own top-level map. The change writes into the greatest.
@@ -250,7 +250,8 @@ impl DocumentState {
         if note.is_some_and(|note| !note.references().all(has_seen)) {
             return MergeOutcome { is_valid: false, increment: None };
         }
-        let outcome = trees.apply_merged(change, note, root, seen);
+        let lacks_receipt = |insertion, identity| repeats.lacks_receipt(insertion, identity);
+        let outcome = trees.apply_merged(change, note, root, seen, &lacks_receipt);
         MergeOutcome { is_valid: outcome.is_valid && are_steps_valid, ..outcome }
     }
 

@@ -5,6 +5,9 @@
 //! written, even if that was overwritten long ago: the merge removes the duplicate of a removed element, and a
 //! [correction](crate::documents::automerge::corrections) compares the two. So a pruned state keeps the version after
 //! each of them; see [`frontiers`](super::frontiers).
+//!
+//! Two insertions with one identity are removed together only if both changes have a receipt. The trees do not record
+//! that, so this module does.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +21,20 @@ use crate::identity::ChangeHash;
 /// The repeats since the snapshot.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Repeats {
-    /// The first operation and the hash of each change that another could repeat.
-    candidates: Vec<(Id, ChangeHash)>,
+    candidates: Vec<Candidate>,
     /// Their indexes in that list, by what a repeat would share with them.
     by_subject: BTreeSet<(Subject, u32)>,
     found: BTreeSet<ChangeHash>,
+    /// Each change without a receipt, with a later one that has one and repeats an insertion of it.
+    unpaired: BTreeSet<[ChangeHash; 2]>,
+}
+
+/// A change that another could repeat.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Candidate {
+    hash: ChangeHash,
+    first: Id,
+    has_receipt: bool,
 }
 
 /// What two changes have in common if one repeats the other.
@@ -37,12 +49,18 @@ impl Repeats {
     /// Records a change. `first` is its first operation, and `has_seen` tells whether its author knew an operation.
     pub(super) fn handle_change(&mut self, hash: ChangeHash, first: Id, note: &Note, has_seen: &impl Fn(Id) -> bool) {
         let index = narrow(self.candidates.len());
+        let has_receipt = note.receipt.is_some();
         let mut is_candidate = false;
         for subject in subjects(note, first) {
             for (_, earlier) in self.by_subject.range((subject, 0)..(subject, index)) {
-                let (its_first, its_hash) = self.candidates[*earlier as usize];
-                if !has_seen(its_first) {
-                    self.found.extend([its_hash, hash]);
+                let earlier = self.candidates[*earlier as usize];
+                if has_seen(earlier.first) {
+                    continue;
+                }
+
+                self.found.extend([earlier.hash, hash]);
+                if matches!(subject, Subject::Element(_)) && has_receipt && !earlier.has_receipt {
+                    self.unpaired.insert([earlier.hash, hash]);
                 }
             }
             self.by_subject.insert((subject, index));
@@ -50,8 +68,22 @@ impl Repeats {
         }
 
         if is_candidate {
-            self.candidates.push((first, hash));
+            self.candidates.push(Candidate { hash, first, has_receipt });
         }
+    }
+
+    /// Whether a change without a receipt has made this insertion, and stated this identity for it.
+    pub(super) fn lacks_receipt(&self, insertion: Id, identity: Digest) -> bool {
+        let subject = Subject::Element(identity);
+        let indexes = self.by_subject.range((subject, 0)..=(subject, u32::MAX));
+        let mut latest_first = indexes.rev().map(|(_, index)| self.candidates[*index as usize]);
+        latest_first.find(|change| insertion.is_since(change.first)).is_some_and(|change| !change.has_receipt)
+    }
+
+    /// Whether a snapshot before the changes that `is_later` selects would forget a missing receipt that one of them
+    /// depends on.
+    pub(crate) fn forbids_cut(&self, is_later: impl Fn(&ChangeHash) -> bool) -> bool {
+        self.unpaired.iter().any(|[without, with]| !is_later(without) && is_later(with))
     }
 
     /// The changes that repeat another, and those that they repeat.

@@ -66,7 +66,7 @@ impl TreePair {
             return None;
         }
 
-        let outcome = self.apply_merged(change, note, root, SeenOps::All);
+        let outcome = self.apply_merged(change, note, root, SeenOps::All, &|_, _| false);
         if self.merged.size_max(&[root]).nodes == change.steps.len() {
             return Some(outcome);
         }
@@ -88,12 +88,15 @@ impl TreePair {
 
     /// Applies the operations that the plain tree has taken to the merged tree: by their note, or else as an edit of
     /// release 0.1.0. Top-level fields go into `root`.
+    ///
+    /// `lacks_receipt` selects the earlier insertions, by id and identity, whose changes have no receipt.
     pub(crate) fn apply_merged(
         &mut self,
         change: &TreeSteps,
         note: Option<&Note>,
         root: Serial,
         seen: SeenOps<'_>,
+        lacks_receipt: &dyn Fn(Id, Digest) -> bool,
     ) -> MergeOutcome {
         let Self { pool, merged, plain, copies } = self;
         let Some(note) = note else {
@@ -102,7 +105,7 @@ impl TreePair {
         };
 
         let mut merging = Merging { tree: merged, pool, copies, own: change.serials, root, seen, increment: None };
-        let is_valid = merging.apply(change, note).is_some();
+        let is_valid = merging.apply(change, note, lacks_receipt).is_some();
         MergeOutcome { is_valid, increment: merging.increment }
     }
 
@@ -188,7 +191,7 @@ struct Merging<'a> {
 }
 
 impl Merging<'_> {
-    fn apply(&mut self, change: &TreeSteps, note: &Note) -> Option<()> {
+    fn apply(&mut self, change: &TreeSteps, note: &Note, lacks_receipt: &dyn Fn(Id, Digest) -> bool) -> Option<()> {
         self.remove_overwritten(change, note)?;
 
         let mut unused_roles = note.roles.as_slice();
@@ -210,7 +213,7 @@ impl Merging<'_> {
             self.identify(position, roles);
             if note.receipt.is_some() && roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_))) {
                 // Another attempt may have inserted this element too. Both are then overwritten together.
-                self.tree.pair_with_attempts(self.pool, operation, position);
+                self.tree.pair_with_attempts(self.pool, operation, position, lacks_receipt);
             }
         }
         unused_roles.is_empty().then_some(())

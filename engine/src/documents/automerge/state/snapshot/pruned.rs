@@ -102,7 +102,7 @@ pub(super) fn translate(plain: Vec<Op>) -> TreePair {
     let (mut trees, mut steps) = empty_trees(plain, std::iter::empty());
     let root = trees.prepare(Id::ROOT);
     trees.apply_plain(&mut steps, SeenOps::All);
-    trees.apply_merged(&steps, None, root, SeenOps::All);
+    trees.apply_merged(&steps, None, root, SeenOps::All, &|_, _| false);
     trees
 }
 

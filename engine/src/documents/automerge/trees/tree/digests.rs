@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Datum, Flag, Memo, SeenOps, Tree, TreeRef};
-use crate::documents::automerge::format::Digest;
+use crate::documents::automerge::format::{Digest, Id};
 use crate::documents::automerge::trees::pool::{Pool, Serial, Serials};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -109,9 +109,19 @@ impl Tree {
 
     /// Pairs a new element with the concurrent insertions of its identity. Each value inside it becomes the duplicate
     /// of the corresponding value there, so that a writer that removes one removes both.
-    pub(crate) fn pair_with_attempts(&mut self, pool: &Pool, element: Serial, position: Serial) {
-        let mut attempts = self.currently_tagged(self.container(position), self.with(pool).identity(position));
-        attempts.retain(|attempt| *attempt != position);
+    ///
+    /// An insertion that `lacks_receipt` is left out. It would not pair with this one if it arrived second, and the order
+    /// must not matter.
+    pub(crate) fn pair_with_attempts(
+        &mut self,
+        pool: &Pool,
+        element: Serial,
+        position: Serial,
+        lacks_receipt: &dyn Fn(Id, Digest) -> bool,
+    ) {
+        let identity = self.with(pool).identity(position);
+        let mut attempts = self.currently_tagged(self.container(position), identity);
+        attempts.retain(|attempt| *attempt != position && !lacks_receipt(pool.id(*attempt), identity));
         if attempts.is_empty() || !self.is_value(element) {
             return;
         }

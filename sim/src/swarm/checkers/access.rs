@@ -20,7 +20,7 @@ use self::decisions::{Decisions, Moment};
 use self::known::Known;
 use self::oracle::Oracle;
 use super::{Promise, Verdicts, at_ms, has_outsider};
-use crate::scenario::FaultKind;
+use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::History;
 use crate::swarm::history::access::{Call, CallResponse};
 use crate::swarm::scenario::Swarm;
@@ -84,6 +84,9 @@ impl Case<'_> {
         if !has_succeeded && ![UNAUTHORIZED, FORBIDDEN].contains(&response.status) {
             return;
         }
+        if response.status == UNAUTHORIZED && self.may_trust_wrong_clock() {
+            return;
+        }
 
         if let AccessRequest::LogIn { user, password } = call.request {
             return self.compare(has_succeeded, oracle.may_log_in(user, password), "the login");
@@ -104,6 +107,20 @@ impl Case<'_> {
         } else {
             self.compare(has_succeeded, oracle.may_request(credential, &call.request), "the request");
         }
+    }
+
+    /// Whether the server has restarted while its clock is ahead. It ends credentials by that clock until it has
+    /// compared it with those of a majority.
+    fn may_trust_wrong_clock(&self) -> bool {
+        let Self { call, response, .. } = *self;
+        let faults = self.swarm.scenario.faults.iter();
+        let own = faults.filter(|fault| fault.kind.nodes().contains(&call.node) && at_ms(fault.at_ms) <= response.at);
+        let lasts_until = |fault: &Fault, time| fault.ends_at_ms().is_none_or(|ms| time <= at_ms(ms));
+
+        let is_ahead = |fault: &&Fault| matches!(fault.kind, FaultKind::Clock { offset_s: 1.., .. });
+        let restarts = |fault: &&Fault| matches!(fault.kind, FaultKind::Crash { .. } | FaultKind::Stop { .. });
+        let mut wrong_clocks = own.clone().filter(is_ahead).filter(|clock| lasts_until(clock, call.sent));
+        wrong_clocks.any(|clock| own.clone().filter(restarts).any(|restart| lasts_until(restart, at_ms(clock.at_ms))))
     }
 
     /// Only the clocks tell whether a version precedes a share.

@@ -24,7 +24,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use serde_json::Value;
 
 pub use self::continuation::Continuation;
@@ -88,10 +87,10 @@ pub struct Preview {
 }
 
 /// Where a client's version lies in a log.
-struct Location {
+struct Location<'a> {
     trunk: Vec<ChangeHash>,
-    /// The branch changes, oldest first.
-    branch: Vec<Bytes>,
+    /// The hash and the carriers of each branch change, oldest first.
+    branch: Vec<(ChangeHash, Vec<&'a SummarisedChange>)>,
 }
 
 impl BasedEdit {
@@ -180,7 +179,13 @@ fn rebase_in(tail: &LogTail<'_>, base: Etag, edit: &BasedEdit) -> Result<Option<
     trunk.retain(|head| head != tail.log.genesis());
 
     let Some((document, unseen)) = split_at(tail, &applied, &trunk)? else { return Ok(None) };
-    let Some(mut version) = ClientVersion::new(document).with_branch(&branch) else { return Ok(None) };
+    let mut version = ClientVersion::new(document);
+    for (hash, carriers) in branch {
+        let change = load_carried(tail.rows, hash, carriers)?;
+        let Some(extended) = change.and_then(|change| version.with_branch_change(&change)) else { return Ok(None) };
+        version = extended;
+    }
+
     version.handle_unseen(&unseen);
     if edit.edit != Edit::Delete
         && version.may_lack_duplicates(&unseen)
@@ -231,7 +236,11 @@ fn without_panic<T>(work: impl FnOnce() -> Result<T, EditError>) -> Result<T, Ed
 }
 
 /// Looks for the etag among the carried branch changes, and then among the versions of the log.
-fn locate(tail: &LogTail<'_>, applied: &[&SummarisedChange], base: Etag) -> Result<Option<Location>, EditError> {
+fn locate<'a>(
+    tail: &LogTail<'_>,
+    applied: &[&'a SummarisedChange],
+    base: Etag,
+) -> Result<Option<Location<'a>>, EditError> {
     let mut carriers: BTreeMap<ChangeHash, Vec<&SummarisedChange>> = BTreeMap::new();
     for change in applied {
         if let Some(carried) = change.summary.carries {
@@ -248,17 +257,12 @@ fn locate(tail: &LogTail<'_>, applied: &[&SummarisedChange], base: Etag) -> Resu
     let Some(mut trunk) = of_branch.map(|head| vec![*head]).or_else(in_log) else { return Ok(None) };
 
     let mut branch = Vec::new();
-    let mut bytes = 0;
     while let [head] = trunk[..]
         && let Some(carriers) = carriers.remove(&head)
     {
-        let Some(change) = load_carried(tail.rows, head, carriers)? else { return Ok(None) };
-        bytes += change.chunk.len();
-        if bytes > VERSION_BYTES_MAX {
-            return Ok(None);
-        }
+        let Some(change) = load_carried(tail.rows, head, carriers.clone())? else { return Ok(None) };
         trunk = change.header.deps;
-        branch.push(change.chunk);
+        branch.push((head, carriers));
     }
     branch.reverse();
     Ok(Some(Location { trunk, branch }))

@@ -39,6 +39,7 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("purges_announced", &[4], "the documents that peers have purged, and that await a local check"),
     knob("missing_ranges", &[1, 2], "the ranges of a log that a repair tells apart"),
     knob("rebase_page_bytes", &[1, 500], "one page of the log that an edit with a base reads"),
+    knob("branch_held_bytes", &[1, 1000], "the changes that a client's branch holds before it drops its history"),
     knob("carried_part_bytes", &[100, 300], "the part of a branch change that one change carries"),
     knob("outline_page_bytes", &[1, 500], "one page of a log that is rebuilt, replayed, or read for a leaf"),
     knob("old_log_window_ops", &[1, 20], "the operations in one window of a replay"),

@@ -63,6 +63,7 @@ impl Continuation {
             return None;
         }
 
+        version.forget_history()?;
         version.handle_unseen(&newer);
         Some(Rebase { trunk, outcome: edit.apply_to(version, false), read_until: LogEnd::new(rows, changes.last()?) })
     }

@@ -68,9 +68,30 @@ fn a_base_and_its_branch_outlast_many_saves_of_a_long_note() {
 }
 
 #[test]
-fn edits_merge_alike_if_each_change_is_a_page_and_each_branch_change_has_parts() {
-    knot_engine::knobs::set([("rebase_page_bytes".to_owned(), 1), ("carried_part_bytes".to_owned(), 100)].into());
-    assert_all_merge(&Route::ALL, 3, 5);
+fn a_client_saves_a_long_note_many_times_on_its_own_branch() {
+    let mut cluster = Cluster::keeping(1, DAY);
+    let id = named("note");
+    let mut base = cluster.edit(0, &id, Edit::Put(json!({"text": ""}))).unwrap().etag;
+    cluster.patch(0, &id, json!({"other": true}));
+
+    let mut kept = None;
+    for number in 0..SAVES {
+        // The last save finds its branch only in the log.
+        kept.take_if(|_| number == SAVES - 1);
+        let save = merge(&id, json!({"text": note(number)}));
+        base = write_on_kept(&mut cluster, 0, save, base, &number.to_string(), &mut kept).unwrap();
+        let weight = kept.as_ref().unwrap().weight();
+        assert!(weight < LOG_BYTES / 2, "{weight} bytes after {number} saves");
+    }
+    assert_eq!(cluster.read(0, &id), Ok(json!({"text": note(SAVES - 1), "other": true})));
+    assert!(cluster.contested(0, &id).is_empty());
+}
+
+#[test]
+fn edits_merge_alike_with_the_smallest_pages_and_parts() {
+    let knobs = [("rebase_page_bytes", 1), ("branch_held_bytes", 1), ("carried_part_bytes", 100)];
+    knot_engine::knobs::set(knobs.map(|(name, value)| (name.to_owned(), value)).into());
+    assert_all_merge(&Route::ALL, 3, 10);
 }
 
 #[test]

@@ -21,7 +21,6 @@ mod summary;
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use serde_json::Value;
 
 pub(crate) use self::carried::join as carried_change;
@@ -43,8 +42,11 @@ use crate::documents::{
 };
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
+use crate::knob;
 use crate::time::Wall;
 
+/// A client's version holds about this many bytes of encoded changes, or more if the document is larger.
+const HELD_BYTES_MAX: usize = 1 << 20;
 /// A smaller branch change is taken to fit into its replay, without encoding that as a test.
 const SMALL_CHANGE_BYTES: usize = 4 << 10;
 /// A merge may pass the limits of an edit, up to the size of two full documents. The values of conflicts count too.
@@ -122,10 +124,24 @@ impl ClientVersion {
         }
     }
 
-    /// Adds the client's earlier branch changes. Returns `None` if one is invalid.
-    pub(crate) fn with_branch(self, changes: &[Bytes]) -> Option<Self> {
-        let document = self.document.trial(changes).ok().filter(|trial| trial.refused.is_empty())?.document;
-        Some(Self { log: self.log.with_last_changes_of(&document, changes.len())?, document, ..self })
+    /// Adds the next of the client's earlier branch changes. Returns `None` if it is invalid.
+    pub(crate) fn with_branch_change(mut self, Authored { chunk, header }: &Authored) -> Option<Self> {
+        self.forget_history()?;
+        let trial = self.document.trial(std::slice::from_ref(chunk)).ok().filter(|trial| trial.refused.is_empty())?;
+        let is_late = true;
+        self.log.push(chunk, header, is_late)?;
+        Some(Self { document: trial.document, ..self })
+    }
+
+    /// Drops the encoded changes and the overwritten values, if they have grown. The client's next change can name only
+    /// what its version still has. After `None`, the version is unusable.
+    pub(crate) fn forget_history(&mut self) -> Option<()> {
+        let checkpoint = self.document.checkpoint(&BTreeSet::new(), knob!("branch_held_bytes", HELD_BYTES_MAX)).ok()?;
+        if checkpoint.is_some() {
+            let repeated = self.log.state().repeated().clone();
+            self.log.prune(0, &repeated)?;
+        }
+        Some(())
     }
 
     pub(crate) fn exists(&mut self) -> bool {
@@ -169,12 +185,14 @@ impl ClientVersion {
 
     /// Makes the client's edit, which is no delete. Returns `None` if it has no effect.
     pub(crate) fn into_branch(self, request: KeyedEdit<'_>) -> Result<Option<Branch>, EditRefused> {
-        let Self { mut document, log, seen_attempts, duplicates, .. } = self;
+        let Self { mut document, mut log, seen_attempts, duplicates, .. } = self;
         let receipt = request.receipt();
         let Some(last) = write_branch_change(&mut document, request.edit, receipt)? else { return Ok(None) };
 
         let previous = (!log.changes().is_empty()).then(|| log.state().clone());
-        let log = log.with_last_changes_of(&document, 1).expect("the change has just been applied");
+        let is_late = true;
+        log.push(&last.chunk, &last.header, is_late).expect("the change has just been applied");
+        log.index_changes();
         Ok(Some(Branch { document, log, last, receipt, previous, seen_attempts, duplicates }))
     }
 

@@ -120,18 +120,6 @@ impl OldLog {
         Some(log)
     }
 
-    /// Adds the document's last changes as late ones. The log must have all its other changes.
-    pub(super) fn with_last_changes_of(mut self, document: &AutomergeDocument, count: usize) -> Option<Self> {
-        let changes = document.built.source().changes();
-        let is_late = true;
-        for held in &changes[changes.len().checked_sub(count)?..] {
-            self.push(&held.chunk, &held.header, is_late)?;
-        }
-
-        self.index_changes();
-        Some(self)
-    }
-
     /// A log without late changes, which begins at this state.
     pub(super) fn from_state(state: DocumentState) -> Self {
         let mut log = Self {

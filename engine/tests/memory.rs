@@ -16,7 +16,7 @@ use knot_engine::{
     Wall, membership,
 };
 use knot_testkit::replica::{self, Replica};
-use serde_json::json;
+use serde_json::{Value, json};
 
 #[global_allocator]
 static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
@@ -113,6 +113,7 @@ fn documents_and_edits_take_few_bytes() {
     a_document_takes_few_bytes_after_an_import_and_at_a_start_and_none_after_its_purge();
     an_edit_allocates_no_more_in_a_hundred_times_the_document();
     a_merge_allocates_no_more_in_ten_times_the_document();
+    an_append_allocates_no_more_in_ten_times_an_array_with_moves_or_equal_elements();
 }
 
 /// What the author and a replica allocate for each of the usual edits. A first round opens the containers.
@@ -238,6 +239,44 @@ fn a_merge_allocates_no_more_in_ten_times_the_document() {
     ];
     let bytes = workloads.map(|workload| (workload, workload.median_bytes(200), workload.median_bytes(2_000)));
     assert!(bytes.iter().all(|&(_, small, large)| large < small + small / 4), "{bytes:?}");
+}
+
+/// Gives the edits of two replicas, from their document with one more element.
+type ConcurrentEdits = fn(Value) -> [Vec<Edit>; 2];
+
+/// What two concurrent appends and their merges allocate, after the `earlier` edits.
+fn bytes_of_append(elements: usize, earlier: ConcurrentEdits) -> usize {
+    let mut replicas = [1, 2].map(Replica::<AutomergeDocument>::new);
+    let mut body = json!({"list": (0..elements).collect::<Vec<_>>()});
+    replicas[0].put(body.clone());
+    body["list"].as_array_mut().unwrap().insert(1, json!("new"));
+    let [a, b] = &mut replicas;
+    b.pull(a);
+    for (replica, edits) in [&mut *a, &mut *b].into_iter().zip(earlier(body)) {
+        edits.iter().for_each(|edit| drop(replica.edit(edit).unwrap()));
+    }
+    replica::exchange(a, b);
+
+    let append = Edit::JsonPatch(json!([{"op": "add", "path": "/list/-", "value": 0}]));
+    let round = |_| {
+        let before = ALLOCATOR.total_allocated();
+        let changes = [&mut *a, &mut *b].map(|Replica { doc, actor, .. }| doc.edit(actor, &append, false, Wall(0)));
+        for (peer, change) in [&mut *b, &mut *a].into_iter().zip(changes) {
+            peer.doc.apply(&[change.unwrap().unwrap().chunk]).unwrap();
+        }
+        ALLOCATOR.total_allocated() - before
+    };
+    (0..8).map(round).min().unwrap()
+}
+
+fn an_append_allocates_no_more_in_ten_times_an_array_with_moves_or_equal_elements() {
+    let moved = |_| [vec![Edit::JsonPatch(json!([{"op": "move", "from": "/list/0", "path": "/list/2"}]))], Vec::new()];
+    let equal_insertions = |body: Value| [body.clone(), body].map(|body| vec![Edit::Put(body)]);
+    let united = |body: Value| [body.clone(), body].map(|body| vec![Edit::Put(json!({})), Edit::Put(body)]);
+
+    let histories: [ConcurrentEdits; 3] = [moved, equal_insertions, united];
+    let bytes = histories.map(|earlier| (bytes_of_append(200, earlier), bytes_of_append(2_000, earlier)));
+    assert!(bytes.iter().all(|&(small, large)| large < small + small / 4), "{bytes:?}");
 }
 
 fn a_document_takes_few_bytes_after_an_import_and_at_a_start_and_none_after_its_purge() {

@@ -14,6 +14,7 @@ mod gate;
 mod genesis;
 mod histories;
 mod hostile;
+mod kept_arrays;
 mod laws;
 mod library;
 mod long_lists;

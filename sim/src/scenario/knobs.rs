@@ -43,6 +43,7 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("carried_part_bytes", &[100, 300], "the part of a branch change that one change carries"),
     knob("outline_page_bytes", &[1, 500], "one page of a log that is rebuilt, replayed, or read for a leaf"),
     knob("old_log_window_ops", &[1, 20], "the operations in one window of a replay"),
+    knob("kept_array_positions", &[0, 4], "the positions from which a resolved array is kept"),
     knob("archive_page_bytes", &[1, 500], "one page of a backup"),
 ];
 

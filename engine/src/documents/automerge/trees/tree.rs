@@ -352,7 +352,7 @@ impl Tree {
             self.touched.push(slot);
         }
         if self.is_position(slot) {
-            self.moves.forget_layouts_of(self.container(slot));
+            self.outdate_layout(slot);
         }
     }
 

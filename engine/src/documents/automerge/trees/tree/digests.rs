@@ -198,7 +198,8 @@ impl Tree {
         if let Some(other) = other {
             self.set(other, Flag::Shared);
             self.set(position, Flag::Shared);
-            self.tangle(list);
+            self.tangle(other);
+            self.tangle(position);
         }
     }
 

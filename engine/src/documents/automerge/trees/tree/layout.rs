@@ -1,7 +1,7 @@
 //! Finds the elements of an array, from the positions of its list, or of several lists that unite.
 //!
 //! In an ordinary list, each position with a live value is one element, and nothing has to be computed. Otherwise these
-//! rules turn the positions into elements, and the result is kept until a position changes:
+//! rules turn the positions into elements, and [`resolved`] keeps the result up to date:
 //!
 //! - Insertions with one identity are one element.
 //! - An element is shown at the first of its markers in list order, or else at the first of its live insertions. Taking
@@ -10,20 +10,18 @@
 //! For example, A and B both PUT `[x, y]` over `[y]`, and A then moves `x` to the end. The positions are A's `x`, B's
 //! `x`, `y` and the marker. They give `y`, and one `x` with two insertions.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod resolved;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::digests::ElementKey;
+use self::resolved::{KeptArrays, ResolvedArray};
+use super::sequence::Cursor;
 use super::{Flag, LivePositions, Memo, Tree, TreeRef};
 use crate::documents::automerge::format::Id;
 use crate::documents::automerge::trees::pool::{Pool, Serial, Serials};
-
-/// A shorter array is resolved again for each request.
-const KEPT_ELEMENTS_MIN: usize = 32;
-/// How many resolved arrays a document keeps.
-const KEPT_ARRAYS_MAX: usize = 8;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Moves {
@@ -33,28 +31,20 @@ pub(super) struct Moves {
     /// The later moves of each marker's element.
     superseded_by: BTreeMap<Serial, Vec<Id>>,
     #[serde(skip)]
-    resolved: Memo<Vec<Arc<ResolvedArray>>>,
+    resolved: Memo<KeptArrays>,
 }
 
 /// The elements of an array.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout<'a> {
-    tree: &'a Tree,
+    tree: TreeRef<'a>,
     order: ElementOrder<'a>,
 }
 
 #[derive(Clone, Debug)]
 enum ElementOrder<'a> {
     Ordinary(LivePositions<'a>),
-    Resolved(Arc<ResolvedArray>),
-}
-
-#[derive(Debug, Default)]
-struct ResolvedArray {
-    lists: Serials,
-    /// The position that shows each element, and its index in `exceptions` if it has other parts.
-    shown: Vec<(Serial, Option<usize>)>,
-    exceptions: Vec<ElementParts>,
+    Resolved(Arc<ResolvedArray>, Cursor),
 }
 
 /// The positions of one element.
@@ -69,14 +59,9 @@ pub(crate) struct ElementParts {
 }
 
 impl Moves {
-    pub(super) fn forget_layouts_of(&mut self, list: Serial) {
-        self.resolved.get_mut().retain(|array| !array.lists.contains(&list));
-    }
-
     pub(super) fn weight(&self) -> usize {
         const MARKER_BYTES: usize = 200;
-        let bytes = |array: &Arc<ResolvedArray>| size_of_val(&array.shown[..]) + size_of_val(&array.exceptions[..]);
-        self.markers.len() * MARKER_BYTES + self.resolved.lock().iter().map(bytes).sum::<usize>()
+        self.markers.len() * MARKER_BYTES + self.resolved.lock().weight()
     }
 }
 
@@ -101,15 +86,17 @@ impl Tree {
 
         self.moves.by_operation.insert(operation, marker);
         self.moves.markers.insert(marker, insertions);
-        self.tangle(list);
+        self.tangle(marker);
         Some(marker)
     }
 
     pub(crate) fn mark_moved(&mut self, marker: Serial) {
         self.set(marker, Flag::Moved);
+        self.outdate_layout(marker);
         for insertion in Serials::from(self.marker(marker).unwrap_or_default()) {
             if self.position_of(insertion) == Some(insertion) {
                 self.set(insertion, Flag::Moved);
+                self.outdate_layout(insertion);
             }
         }
     }
@@ -134,10 +121,18 @@ impl Tree {
         self.moves.by_operation.get(&operation).copied()
     }
 
-    pub(super) fn tangle(&mut self, list: Serial) {
+    /// Call it when a position stops being an ordinary one.
+    pub(super) fn tangle(&mut self, position: Serial) {
+        let list = self.container(position);
         self.set(list, Flag::Tangled);
         self.contest(list);
-        self.moves.forget_layouts_of(list);
+        self.outdate_layout(position);
+    }
+
+    /// Call it for each new position, and each whose values, key or flags change.
+    pub(super) fn outdate_layout(&mut self, position: Serial) {
+        let list = self.container(position);
+        self.moves.resolved.get_mut().on_changed(list, position);
     }
 }
 
@@ -146,9 +141,14 @@ impl<'a> Layout<'a> {
     pub(crate) fn new(tree: TreeRef<'a>, lists: &[Serial]) -> Self {
         let order = match lists {
             [list] if !tree.has(*list, Flag::Tangled) => ElementOrder::Ordinary(tree.tree.live_positions(*list)),
-            _ => ElementOrder::Resolved(ResolvedArray::kept_or_new(tree, lists)),
+            [] => ElementOrder::Ordinary(LivePositions::default()),
+            _ => {
+                let array = tree.moves.resolved.lock().resolve(tree, lists);
+                let cursor = array.cursor();
+                ElementOrder::Resolved(array, cursor)
+            }
         };
-        Self { tree: tree.tree, order }
+        Self { tree, order }
     }
 
     /// The positions of these lists in array order, whether they show an element or not.
@@ -165,14 +165,15 @@ impl<'a> Layout<'a> {
     pub(crate) fn len(&self) -> usize {
         match &self.order {
             ElementOrder::Ordinary(positions) => positions.len(),
-            ElementOrder::Resolved(array) => array.shown.len(),
+            ElementOrder::Resolved(array, _) => array.len(),
         }
     }
 
     /// The slots that hold the values of an element.
     #[inline]
     pub(crate) fn slots(&self, index: usize) -> Serials {
-        self.exception(index).map_or_else(|| Serials::from([self.position(index)]), |parts| parts.slots.clone())
+        let position = self.position(index);
+        self.exception(position).map_or_else(|| Serials::from([position]), |parts| parts.slots.clone())
     }
 
     /// The position that shows an element.
@@ -180,119 +181,43 @@ impl<'a> Layout<'a> {
     pub(crate) fn position(&self, index: usize) -> Serial {
         match &self.order {
             ElementOrder::Ordinary(positions) => positions.get(index),
-            ElementOrder::Resolved(array) => array.shown[index].0,
+            ElementOrder::Resolved(array, cursor) => array.position(index, cursor),
         }
     }
 
     pub(crate) fn parts(&self, index: usize) -> ElementParts {
         let ordinary =
             || ElementParts { slots: self.slots(index), insertions: self.slots(index), markers: Serials::new() };
-        self.exception(index).cloned().unwrap_or_else(ordinary)
+        self.exception(self.position(index)).cloned().unwrap_or_else(ordinary)
     }
 
     /// The slots of the removed elements that may hold a stranded write.
     pub(crate) fn removed(&self) -> impl Iterator<Item = &[Serial]> {
-        let exceptions = if let ElementOrder::Resolved(array) = &self.order { &array.exceptions[..] } else { &[] };
-        exceptions.iter().filter(|parts| parts.insertions.is_empty()).map(|parts| &parts.slots[..])
+        self.resolved().into_iter().flat_map(ResolvedArray::removed)
     }
 
-    /// The indexes of the elements that have one of these slots.
-    pub(crate) fn indexes_of(&self, slots: &BTreeSet<Serial>) -> Vec<usize> {
-        if slots.is_empty() || matches!(self.order, ElementOrder::Ordinary(_)) {
-            return slots.iter().filter_map(|slot| self.tree.live_index(*slot)).collect();
+    /// The index of the element that has its values in this slot of the array's lists, if that element is shown.
+    pub(crate) fn index_of(&self, slot: Serial) -> Option<usize> {
+        match self.resolved() {
+            Some(array) => array.index_of(self.tree, slot),
+            None => self.tree.live_index(slot),
         }
-        (0..self.len()).filter(|index| self.slots(*index).iter().any(|slot| slots.contains(slot))).collect()
+    }
+
+    /// Whether a position of the array's lists has always been the only part of its element.
+    pub(crate) fn is_alone(&self, position: Serial) -> bool {
+        let may_have_had_others = self.tree.has(position, Flag::Moved) || self.tree.has(position, Flag::Retired);
+        let is_shared = self.tree.has(position, Flag::Shared);
+        !may_have_had_others && !is_shared && self.exception(position).is_none_or(|parts| parts.slots.len() == 1)
     }
 
     #[inline]
-    fn exception(&self, index: usize) -> Option<&ElementParts> {
-        let ElementOrder::Resolved(array) = &self.order else { return None };
-        array.shown[index].1.map(|exception| &array.exceptions[exception])
-    }
-}
-
-impl ResolvedArray {
-    fn kept_or_new(tree: TreeRef<'_>, lists: &[Serial]) -> Arc<Self> {
-        let mut kept = tree.moves.resolved.lock();
-        if let Some(array) = kept.iter().find(|array| array.lists[..] == *lists) {
-            return Arc::clone(array);
-        }
-
-        let array = Arc::new(Self::new(tree, lists));
-        if array.shown.len() >= KEPT_ELEMENTS_MIN {
-            kept.truncate(KEPT_ARRAYS_MAX - 1);
-            kept.insert(0, Arc::clone(&array));
-        }
-        array
+    fn exception(&self, position: Serial) -> Option<&ElementParts> {
+        self.resolved()?.exception(self.tree, position)
     }
 
-    fn new(tree: TreeRef<'_>, lists: &[Serial]) -> Self {
-        let sequence = Layout::all_positions(tree, lists);
-        let mut array = Self { lists: Serials::from(lists), ..Self::default() };
-        let mut exception_at = array.gather_insertions(tree, &sequence);
-        array.apply_moves(tree, &sequence, &mut exception_at);
-
-        for (position, exception) in sequence.into_iter().zip(exception_at) {
-            let is_shown = match exception.map(|exception| &array.exceptions[exception]) {
-                Some(parts) => parts.markers.first().or(parts.insertions.first()) == Some(&position),
-                None => tree.has_live_value(position),
-            };
-            if is_shown {
-                array.shown.push((position, exception));
-            }
-        }
-        array
-    }
-
-    /// Groups the insertions that are not ordinary by element. Returns the index of each one's element.
-    fn gather_insertions(&mut self, tree: TreeRef<'_>, sequence: &[Serial]) -> Vec<Option<usize>> {
-        let mut by_key: BTreeMap<ElementKey, usize> = BTreeMap::new();
-        let mut exception_at = vec![None; sequence.len()];
-        for (&position, exception) in sequence.iter().zip(&mut exception_at) {
-            let may_share = self.lists.len() > 1 || tree.has(position, Flag::Shared);
-            let is_exception = may_share || tree.has(position, Flag::Moved) || tree.has(position, Flag::HoldsStranded);
-            if !is_exception || tree.values(position).next().is_none() {
-                continue;
-            }
-
-            let next = self.exceptions.len();
-            let index = if may_share { *by_key.entry(tree.key(position)).or_insert(next) } else { next };
-            if index == next {
-                self.exceptions.push(ElementParts::default());
-            }
-
-            let parts = &mut self.exceptions[index];
-            parts.slots.push(position);
-            if tree.has_live_value(position) {
-                parts.insertions.push(position);
-            }
-            *exception = Some(index);
-        }
-        exception_at
-    }
-
-    /// Gives each marker that no later move has superseded to its element.
-    fn apply_moves(&mut self, tree: TreeRef<'_>, sequence: &[Serial], exception_at: &mut [Option<usize>]) {
-        let moved = || sequence.iter().copied().enumerate().filter(|(_, position)| tree.has(*position, Flag::Moved));
-        let live = moved().filter(|(_, position)| tree.has_live_value(*position));
-        let element_of: BTreeMap<Serial, usize> =
-            live.filter_map(|(at, position)| Some((position, exception_at[at]?))).collect();
-
-        for (at, marker) in moved().filter(|(_, marker)| tree.superseded_by(*marker).is_empty()) {
-            // A marker names the insertions of its element, and moves the first that is still live.
-            let mut insertions = tree.marker(marker).into_iter().flatten();
-            let Some((insertion, index)) = insertions.find_map(|insertion| element_of.get_key_value(insertion)) else {
-                continue;
-            };
-
-            let parts = &mut self.exceptions[*index];
-            if parts.markers.is_empty()
-                && let Some(moved) = parts.insertions.iter().position(|live| live == insertion)
-            {
-                parts.insertions.swap(0, moved);
-            }
-            parts.markers.push(marker);
-            exception_at[at] = Some(*index);
-        }
+    #[inline]
+    fn resolved(&self) -> Option<&ResolvedArray> {
+        if let ElementOrder::Resolved(array, _) = &self.order { Some(array) } else { None }
     }
 }

@@ -238,7 +238,7 @@ impl Tree {
         self.set(slot, Flag::HoldsStranded);
         self.contest(self.container(slot));
         if self.is_position(slot) {
-            self.tangle(self.container(slot));
+            self.tangle(slot);
         }
     }
 

@@ -34,7 +34,7 @@ pub(super) struct Block {
 }
 
 /// A point in a sequence: the index of a block, and an offset in it.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Point {
     block: usize,
     offset: usize,
@@ -60,21 +60,31 @@ pub(crate) struct SlotIter<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct LivePositions<'a> {
     members: Members<'a>,
-    /// The block where the last search ended, and the live positions before it. Most searches are near the last one.
-    cursor: Cell<(usize, usize)>,
+    cursor: Cursor,
 }
+
+/// The block where the last search by index ended, and the live slots before it. Most searches are near the last one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Cursor(Cell<(usize, usize)>);
 
 impl Sequence {
     pub(super) fn from_range(slots: IndexRange, pool: &Pool) -> Self {
-        let end = slots.start + slots.len;
-        let starts = (slots.start..end.max(slots.start + 1)).step_by(BLOCK_SLOTS_MAX);
+        let slots: Vec<Serial> = (slots.start..slots.start + slots.len).map(Serial).collect();
+        Self::from_slots(&slots, |_| true, pool)
+    }
 
-        let mut blocks = Vec::with_capacity(starts.len());
-        for (number, start) in (0..).zip(starts) {
-            let slots: Vec<Serial> = (start..end).take(BLOCK_SLOTS_MAX).map(Serial).collect();
-            blocks.push(Block::new(number, low_bits(slots.len()), slots, pool));
+    pub(super) fn from_slots(slots: &[Serial], is_live: impl Fn(Serial) -> bool, pool: &Pool) -> Self {
+        let mut blocks = Vec::with_capacity(slots.len().div_ceil(BLOCK_SLOTS_MAX).max(1));
+        for (number, slots) in (0..).zip(slots.chunks(BLOCK_SLOTS_MAX)) {
+            let live = slots.iter().rev().fold(0, |bits, slot| bits << 1 | u64::from(is_live(*slot)));
+            blocks.push(Block::new(number, live, slots.to_vec(), pool));
         }
-        Self { indexes: (1..narrow(blocks.len())).collect(), blocks, len: slots.len, live: slots.len }
+        if blocks.is_empty() {
+            blocks.push(Block::new(0, 0, Vec::new(), pool));
+        }
+
+        let live = narrow(blocks.iter().map(Block::live_count).sum());
+        Self { indexes: (1..narrow(blocks.len())).collect(), blocks, len: narrow(slots.len()), live }
     }
 
     pub(super) fn blocks(&self) -> &[Block] {
@@ -95,11 +105,59 @@ impl Sequence {
         slots.binary_search_by(|slot| compare(*slot)).map(|at| slots[at]).map_err(|offset| Point { block, offset })
     }
 
+    /// Like [`slice::partition_point`].
+    pub(super) fn partition_point(&self, is_before: impl Fn(Serial) -> bool) -> Point {
+        let block = self.blocks[1..].partition_point(|block| is_before(block.slots[0]));
+        Point { block, offset: self.blocks[block].slots.partition_point(|slot| is_before(*slot)) }
+    }
+
+    pub(super) const fn live_len(&self) -> usize {
+        self.live as usize
+    }
+
+    pub(super) fn is_live(&self, at: Point) -> bool {
+        self.blocks[at.block].live >> at.offset & 1 == 1
+    }
+
+    /// The number of live slots before a slot. It counts from the end, where most insertions are.
+    pub(super) fn live_before(&self, Point { block, offset }: Point) -> usize {
+        let in_later_blocks: usize = self.blocks[block + 1..].iter().map(Block::live_count).sum();
+        self.live_len() - in_later_blocks - (self.blocks[block].live >> offset).count_ones() as usize
+    }
+
+    pub(super) const fn cursor_at_end(&self) -> Cursor {
+        Cursor(Cell::new((self.blocks.len(), self.live_len())))
+    }
+
+    /// The live slot with this index, which must be below their number.
+    pub(super) fn live_slot(&self, index: usize, Cursor(cursor): &Cursor) -> Serial {
+        let blocks = self.blocks();
+        let is_nearer_to_start = index < cursor.get().1 / 2;
+        let (mut block, mut before) = if is_nearer_to_start { (0, 0) } else { cursor.get() };
+        while before > index {
+            block -= 1;
+            before -= blocks[block].live_count();
+        }
+        while before + blocks[block].live_count() <= index {
+            before += blocks[block].live_count();
+            block += 1;
+        }
+        cursor.set((block, before));
+
+        let Block { slots, live, .. } = &blocks[block];
+        if *live == low_bits(slots.len()) {
+            return slots[index - before];
+        }
+        // Clear the bit of each earlier live slot.
+        let remaining = (before..index).fold(*live, |bits, _| bits & (bits - 1));
+        slots[remaining.trailing_zeros() as usize]
+    }
+
     /// Where the position `id` belongs, if its author has put it behind `after`, or else at the start.
     ///
     /// It skips the greater ids there: those are concurrent insertions that come first, and their followers.
     pub(super) fn insertion_point(&self, after: Option<Point>, id: Id, pool: &Pool) -> Point {
-        let mut point = after.map_or(Point::default(), |after| Point { offset: after.offset + 1, ..after });
+        let mut point = after.map_or(Point::default(), Point::next);
         loop {
             let Block { slots, lowest_counter, .. } = &self.blocks[point.block];
             if *lowest_counter <= id.counter
@@ -145,6 +203,12 @@ impl Sequence {
         self.live += block.live.count_ones();
     }
 
+    pub(super) fn set_live(&mut self, at: Point, is_live: bool) {
+        if self.is_live(at) != is_live {
+            self.toggle_live(at);
+        }
+    }
+
     /// Moves all but the first `kept` slots of a block into a new one, and returns that.
     fn split(&mut self, index: usize, kept: usize, pool: &Pool) -> &Block {
         let number = narrow(self.blocks.len());
@@ -158,6 +222,13 @@ impl Sequence {
             self.indexes[block.number as usize - 1] = narrow(index);
         }
         &self.blocks[index + 1]
+    }
+}
+
+impl Point {
+    /// The point behind the slot that is at this one.
+    pub(super) const fn next(self) -> Self {
+        Self { offset: self.offset + 1, ..self }
     }
 }
 
@@ -220,59 +291,40 @@ impl Iterator for SlotIter<'_> {
 
 impl<'a> LivePositions<'a> {
     pub(super) fn new(members: Members<'a>) -> Self {
-        let end = match members {
-            Members::Range(_) => (0, 0),
-            Members::Opened(sequence) => (sequence.blocks.len(), sequence.live as usize),
+        let cursor = match members {
+            Members::Range(_) => Cursor::default(),
+            Members::Opened(sequence) => sequence.cursor_at_end(),
         };
-        Self { members, cursor: Cell::new(end) }
+        Self { members, cursor }
     }
 
     pub(crate) const fn len(&self) -> usize {
         match self.members {
             Members::Range(slots) => slots.len as usize,
-            Members::Opened(sequence) => sequence.live as usize,
+            Members::Opened(sequence) => sequence.live_len(),
         }
     }
 
     /// The index must be below the length.
     pub(crate) fn get(&self, index: usize) -> Serial {
-        let blocks = match self.members {
-            Members::Range(slots) => return Serial(slots.start + narrow(index)),
-            Members::Opened(sequence) => sequence.blocks(),
-        };
-
-        let is_nearer_to_start = index < self.cursor.get().1 / 2;
-        let (mut block, mut before) = if is_nearer_to_start { (0, 0) } else { self.cursor.get() };
-        while before > index {
-            block -= 1;
-            before -= blocks[block].live_count();
+        match self.members {
+            Members::Range(slots) => Serial(slots.start + narrow(index)),
+            Members::Opened(sequence) => sequence.live_slot(index, &self.cursor),
         }
-        while before + blocks[block].live_count() <= index {
-            before += blocks[block].live_count();
-            block += 1;
-        }
-        self.cursor.set((block, before));
-
-        let Block { slots, live, .. } = &blocks[block];
-        if *live == low_bits(slots.len()) {
-            return slots[index - before];
-        }
-        // Clear the bit of each earlier live slot.
-        let remaining = (before..index).fold(*live, |bits, _| bits & (bits - 1));
-        slots[remaining.trailing_zeros() as usize]
     }
 
     /// The index of a live position that is in the block of this number.
     pub(super) fn index_of(&self, number: u32, position: Serial) -> usize {
-        let sequence = match self.members {
-            Members::Range(slots) => return (position.0 - slots.start) as usize,
-            Members::Opened(sequence) => sequence,
-        };
+        match self.members {
+            Members::Range(slots) => (position.0 - slots.start) as usize,
+            Members::Opened(sequence) => sequence.live_before(sequence.locate(number, position)),
+        }
+    }
+}
 
-        // Count from the end, where most insertions are.
-        let Point { block, offset } = sequence.locate(number, position);
-        let in_later_blocks: usize = sequence.blocks[block + 1..].iter().map(Block::live_count).sum();
-        self.len() - in_later_blocks - (sequence.blocks[block].live >> offset).count_ones() as usize
+impl Default for LivePositions<'_> {
+    fn default() -> Self {
+        Self::new(Members::Range(IndexRange::default()))
     }
 }
 

@@ -71,8 +71,7 @@ impl<'a> Drift<'a> {
         let mut indexes: Vec<usize> = if is_suspect {
             (0..positions.len()).collect()
         } else {
-            let in_merged =
-                array.layout.indexes_of(&self.merged.slots_in(&array.lists).map(|(slot, _)| slot).collect());
+            let in_merged = self.merged.slots_in(&array.lists).filter_map(|(slot, _)| array.layout.index_of(slot));
             let hosts = [host];
             let in_plain = self.plain.slots_in(&hosts).filter_map(|(slot, _)| self.trees.plain.live_index(slot));
             in_plain.chain(in_merged).collect()
@@ -132,21 +131,33 @@ impl<'a> Drift<'a> {
             return false;
         }
 
-        let hosts = [host];
-        let has_touched_element =
-            self.merged.slots_in(&array.lists).chain(self.plain.slots_in(&hosts)).any(|(_, is_touched)| is_touched);
-        if !is_suspect && !has_touched_element {
+        if !is_suspect && self.are_touched_alike(array, host) {
             return true;
         }
 
         // Concurrent insertions and removals have the same effect on both trees.
-        if array.lists[..] == hosts && !merged.has(host, Flag::Tangled) && merged.has_same_positions(host, plain) {
+        if array.lists[..] == [host] && !merged.has(host, Flag::Tangled) && merged.has_same_positions(host, plain) {
             return true;
         }
         (0..positions.len()).all(|index| {
             let origin = copies.origin(self.trees.plain().live_descending(&[positions.get(index)])[0]);
             merged.is_value(origin) && array.layout.slots(index).contains(&merged.slot_of(origin))
         })
+    }
+
+    /// Whether both lists have the same touched positions, each an element by itself and with the same index in both.
+    ///
+    /// The lists were aligned before these were touched. Their other elements have kept their order, so lists of equal
+    /// length are aligned now.
+    fn are_touched_alike(&self, array: &Array<'_>, host: Serial) -> bool {
+        let hosts = [host];
+        let mut in_merged: Vec<Serial> = self.merged.touched_in(&array.lists).collect();
+        in_merged.sort_unstable();
+
+        let is_alike = |slot: &Serial| {
+            array.layout.is_alone(*slot) && array.layout.index_of(*slot) == self.trees.plain.live_index(*slot)
+        };
+        self.plain.touched_in(&hosts).eq(in_merged.iter().copied()) && in_merged.iter().all(is_alike)
     }
 }
 
@@ -165,6 +176,10 @@ impl TouchedPaths {
 
     fn has_touched(&self, tree: &Tree, slots: &[Serial]) -> bool {
         slots.iter().any(|slot| self.0.get(&(tree.container(*slot), *slot)) == Some(&true))
+    }
+
+    fn touched_in(&self, containers: &[Serial]) -> impl Iterator<Item = Serial> {
+        self.slots_in(containers).filter(|(_, is_touched)| *is_touched).map(|(slot, _)| slot)
     }
 
     fn slots_in(&self, containers: &[Serial]) -> impl Iterator<Item = (Serial, bool)> {

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit, XChaCha20Poly1305};
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Log, ModelDocument, Scope, judge};
 use knot_engine::seal::{ClusterKey, Datagrams};
-use knot_engine::{Boot, EditOptions, EditRequest, Engine, Event, NodeId, Output, Recovered, StorageEvent, Wall};
+use knot_engine::{
+    Boot, EditOptions, EditRequest, Engine, Event, Limits, NodeId, Output, Recovered, StorageEvent, Wall,
+};
 use knot_measure::{is_cargo_bench, keep};
 use serde_json::{Value, json};
 
@@ -254,7 +256,7 @@ fn engine() {
 
 fn writes<D: Document>() -> f64 {
     let now = knot_engine::Instant::ZERO;
-    let mut engine: Engine<D> = engines::node(1, Recovered::new(false));
+    let mut engine: Engine<D> = engines::node(1, Recovered::new(false), Limits::default());
     drain(&mut engine);
     let mut number = 0;
     time(

@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Scope};
 use knot_engine::{
-    Boot, EditOptions, EditRequest, Engine, Instant, NodeId, Output, Recovered, SessionEvent, SessionId, StorageEvent,
-    Table, Wall,
+    Boot, EditOptions, EditRequest, Engine, Instant, Limits, NodeId, Output, Recovered, SessionEvent, SessionId,
+    StorageEvent, Table, Wall,
 };
 use knot_measure::{Counters, has_flag, is_cargo_bench};
 use serde_json::{Value, json};
@@ -93,7 +93,7 @@ fn first_changes(documents: usize) {
 
 /// Returns the rows for a start.
 fn import(documents: usize) -> Vec<u8> {
-    let (mut author, mut replica) = (node(1, Recovered::new(false)), node(2, Recovered::new(false)));
+    let [mut author, mut replica] = [1, 2].map(|number| node(number, Recovered::new(false), Limits::default()));
     let (mut rows, mut now) = (Vec::with_capacity(documents * ROW_BYTES_MAX), Instant::ZERO);
     let before = memory_bytes(Counters::resident_bytes);
     drain(&mut author, Some(&mut rows), now);
@@ -144,7 +144,7 @@ fn start(documents: usize) {
             let (key, value) = bytes.split_at(key_bytes.into());
             recovered.push(TABLES[usize::from(table)], key, value).expect("a valid row");
         }
-        node(1, recovered)
+        node(1, recovered, Limits::default())
     });
     row("start", ns, documents, "ns");
     row("start: peak resident memory", memory_bytes(Counters::peak_resident_bytes) - before, documents, "B");

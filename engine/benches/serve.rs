@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::documents::{DocumentId, Edit, ModelDocument, Scope};
 use knot_engine::{
-    EditOptions, EditRequest, Engine, Event, Instant, Output, Query, Recovered, SessionEvent, SessionId, StorageEvent,
-    Table, Wall,
+    EditOptions, EditRequest, Engine, Event, Instant, Limits, Output, Query, Recovered, SessionEvent, SessionId,
+    StorageEvent, Table, Wall,
 };
 use knot_measure::is_cargo_bench;
 use serde_json::json;
@@ -87,7 +87,8 @@ fn drain(node: &mut Node, disk: &mut Disk, now: Instant) -> Vec<Bytes> {
 
 fn run(changes: u32) {
     let now = Instant::ZERO;
-    let [mut server, mut asker]: [Node; 2] = [1, 2].map(|number| engines::node(number, Recovered::new(false)));
+    let [mut server, mut asker]: [Node; 2] =
+        [1, 2].map(|number| engines::node(number, Recovered::new(false), Limits::default()));
     let (mut disk, mut empty) = (Disk::default(), Disk::default());
     drain(&mut server, &mut disk, now);
     drain(&mut asker, &mut empty, now);

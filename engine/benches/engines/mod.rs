@@ -3,7 +3,7 @@
 use knot_engine::documents::Document;
 use knot_engine::{Address, Config, Engine, Faults, Instant, Limits, NodeKey, Recovered, membership};
 
-pub(crate) fn node<D: Document>(number: u8, recovered: Recovered) -> Engine<D> {
+pub(crate) fn node<D: Document>(number: u8, recovered: Recovered, limits: Limits) -> Engine<D> {
     let config = Config {
         node_key: NodeKey::from_bytes([number; 32]),
         name: format!("node-{number}"),
@@ -14,7 +14,7 @@ pub(crate) fn node<D: Document>(number: u8, recovered: Recovered) -> Engine<D> {
         cluster_name: "bench".to_owned(),
         cluster_keys: None,
         membership: membership::Config::default(),
-        limits: Limits::default(),
+        limits,
     };
     Engine::new(config, recovered, [number; 32], Faults::default(), Instant::ZERO)
 }

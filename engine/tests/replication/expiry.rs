@@ -564,3 +564,29 @@ fn listed_ttls(own: Ttl, other: Ttl) -> Vec<Option<Duration>> {
     cluster.run(60_000);
     cluster.nodes[1].engine.unplaced(0, 10).into_iter().map(|entry| entry.ttl).collect()
 }
+
+#[test]
+fn the_load_of_a_renewed_document_reads_no_more_after_ten_times_the_renewals_while_a_member_is_down() {
+    let mut cluster = cluster(3);
+    cluster.limits.document_cache_bytes = 1;
+    cluster.limits.log_cache_bytes = 1;
+    for node in 0..2 {
+        cluster.restart(node);
+        cluster.nodes[node].engine.compact_after(128, 64);
+    }
+    cluster.partition(&[2]);
+
+    // Each document pushes the other out of the caches.
+    let mut bytes_loaded_by = |renewals: usize| {
+        cluster.nodes.iter_mut().for_each(|node| node.load_bytes_max = 0);
+        for document in [service(), id(Scope::Global, "other")].iter().cycle().take(2 * renewals) {
+            cluster.run(1);
+            write(&mut cluster, 0, document, Edit::Put(body()), seconds(30));
+        }
+        [0, 1].map(|node| cluster.nodes[node].load_bytes_max)
+    };
+    let early = bytes_loaded_by(20);
+    bytes_loaded_by(60);
+    let late = bytes_loaded_by(120);
+    assert!(early[0] > 0 && early.iter().zip(late).all(|(early, late)| late <= *early), "{early:?} {late:?}");
+}

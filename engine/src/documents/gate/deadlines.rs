@@ -85,6 +85,11 @@ impl Log {
         Some(left_s)
     }
 
+    /// Whether a change since the cut has given the document a deadline.
+    pub(crate) fn has_had_deadline(&self) -> bool {
+        self.entries.iter().any(|entry| !matches!(entry.effect, DeadlineEffect::Removes | DeadlineEffect::Keeps))
+    }
+
     /// Whether the change is the delete of an expiry.
     pub(crate) fn is_expiry(&self, hash: &ChangeHash) -> bool {
         self.ordinal(hash).is_some_and(|ordinal| self.is_expiry_at(ordinal))

@@ -23,6 +23,10 @@
 //! Concurrent branches leave no cut until a change has merged them. A compaction that finds none has the content make
 //! a [checkpoint](super::pages) instead.
 //!
+//! A document with a time to live is written periodically, and usually leaves the cache in between. Each renewal then
+//! loads its log. Trims keep that short, but not while a member is down, so a load of a few changes already makes the
+//! compaction of such a log due.
+//!
 //! Each open document adapts its limits: `changes_max` and `work_max` say when the next compaction is due, and
 //! `changes_kept` how many recent changes that leaves. `Snapshot::kept` is no count, but the encoded state.
 
@@ -56,6 +60,10 @@ const LATE_WORK_KEPT_FACTOR: usize = 4;
 const WORK_REPLACED_SHARE: usize = 4;
 /// A document with fewer changes than this share of [`Compaction::after`] has no snapshot, so no load looks for one.
 const FIRST_SNAPSHOT_SHARE: usize = 4;
+/// The log of a renewed document is due when a load has read this share of [`Compaction::after`].
+const RENEWED_AFTER_SHARE: usize = 8;
+/// Its compaction keeps this share of [`Compaction::kept`].
+const RENEWED_KEPT_SHARE: usize = 16;
 /// The distances of a heavy log's pairs are this share of the usual ones.
 const HEAVY_DISTANCE_SHARE: usize = 16;
 /// Slot pairs: first slot, and distance in multiples of [`Compaction::after`]. The slots alternate, so one is always
@@ -126,7 +134,7 @@ impl Compaction {
         let is_heavy = work.total >= heavy_work && log.len() >= self.first_snapshot();
         let is_long = log.changes_after_cut() >= open.changes_max.max(self.after);
         if !is_heavy && !is_long {
-            return None;
+            return self.due_if_renewed(open);
         }
 
         let work_kept_max = usual_heavy_work.saturating_mul(LATE_WORK_KEPT_FACTOR);
@@ -143,6 +151,20 @@ impl Compaction {
 
         let kept = self.kept.max(changes_kept);
         (is_long && log.changes_after_cut() >= kept * 2).then_some(DueCompaction::Long { kept })
+    }
+
+    /// Compacts the log of a document with a deadline early, if loads read it and no trim shortens it.
+    fn due_if_renewed<D>(self, open: &OpenDocument<D>) -> Option<DueCompaction> {
+        let record = open.record.as_ref()?;
+        let stored = (record.changes - record.base.changes) as usize;
+        if record.countdowns.is_none() || stored < self.first_snapshot() {
+            return None;
+        }
+
+        let kept = self.kept.div_ceil(RENEWED_KEPT_SHARE).max(open.changes_kept);
+        let worth_a_snapshot = kept + open.changes_max.saturating_sub(self.kept);
+        let loaded_min = self.after.div_ceil(RENEWED_AFTER_SHARE).max(worth_a_snapshot).max(kept * 2);
+        (open.changes_loaded >= loaded_min).then_some(DueCompaction::Long { kept })
     }
 
     /// The work at which the log after a snapshot is worth the next one.
@@ -178,7 +200,8 @@ impl Compaction {
 
     /// Like [`Compaction::removals`] for a whole log, which may show that it was never due.
     pub(super) fn removals_for_whole(self, key: DocKey, log: &Log) -> impl Iterator<Item = Write> + use<> {
-        let was_never_due = log.start() == 0 && log.len() <= self.after && log.work().total < self.heavy_work_min();
+        let is_short = log.start() == 0 && log.len() <= self.after && log.work().total < self.heavy_work_min();
+        let was_never_due = is_short && !log.has_had_deadline();
         self.removals(key, if was_never_due { 0 } else { log.len() })
     }
 
@@ -292,6 +315,7 @@ impl<D: Document> Documents<D> {
         open.has_no_snapshots = false;
         let had_checkpoint = open.paging.checkpoint_at().is_some();
         open.paging.on_compacted();
+        open.changes_loaded = 0;
 
         // Late changes double this number, and each compaction lets it decay.
         open.changes_kept -= open.changes_kept / 4;
@@ -319,6 +343,7 @@ impl<D: Document> Documents<D> {
     pub(crate) fn postpone_compaction(&mut self, key: DocKey) {
         if let Some(open) = self.cache.get_mut(&key) {
             let held = open.log.as_ref().map_or(0, |log| log.changes_after_cut());
+            open.changes_loaded = 0;
             open.changes_max = held + self.compaction.after.max(held / 4);
             open.work_max = open.log.as_ref().map_or(0, |log| log.work().total * 2);
         }

@@ -108,6 +108,8 @@ pub(crate) struct OpenDocument<D> {
     pub(super) work_max: usize,
     /// A compaction keeps at least this many changes. Late concurrent changes raise the number.
     pub(super) changes_kept: usize,
+    /// How many changes the load of the log has read. Zero once a compaction was tried.
+    pub(super) changes_loaded: usize,
 
     /// Which late edits were replayed, as read from the content. `drop_content` keeps this, and `reset` does not.
     pub(super) replays: Option<Box<Replays>>,
@@ -143,6 +145,7 @@ impl<D: Document> OpenDocument<D> {
             changes_max: 0,
             work_max: 0,
             changes_kept: 0,
+            changes_loaded: 0,
             replays: None,
             value_row: ValueRow::Unknown,
             value_bytes: 0,

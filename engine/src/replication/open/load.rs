@@ -252,6 +252,7 @@ impl<D: Document> Documents<D> {
         }
 
         open.log = log;
+        open.changes_loaded = changes.len();
         open.base = base.map(Box::new);
         open.record = record;
         if extent != Extent::Changes {
@@ -334,7 +335,10 @@ impl<D: Document> Documents<D> {
         update.chunks.candidates = open.unapplied.drain(..).map(|(_, chunk)| chunk).collect();
         match upkeep {
             Upkeep::None => update.preparation = Preparation::for_first_waiter(store, open).map(Box::new),
-            Upkeep::Compact(cut) => update.cut = Some(cut),
+            Upkeep::Compact(cut) => {
+                update.cut = Some(cut);
+                update.is_renewed = open.record.as_ref().is_some_and(|record| record.countdowns.is_some());
+            }
             Upkeep::Checkpoint => {}
         }
         Some(Box::new(update))

@@ -55,6 +55,8 @@ pub(crate) struct ContentUpdate<D> {
     pub(super) loaded_ops: u64,
     /// Where to compact afterwards.
     pub(super) cut: Option<Cut>,
+    /// The document is loaded for each renewal, so even a small state image is worth its row.
+    pub(super) is_renewed: bool,
     pub(super) preparation: Option<Box<Preparation>>,
     pub(super) faults: Faults,
 }
@@ -252,6 +254,7 @@ impl<D: Document> ContentUpdate<D> {
             log_len,
             loaded_ops: 0,
             cut: None,
+            is_renewed: false,
             preparation: None,
             faults: store.faults(),
         }
@@ -263,7 +266,7 @@ impl<D: Document> ContentUpdate<D> {
         }
 
         let loaded = self.load_quickly();
-        let Self { number, genesis, start, chunks, method, log_len, cut, preparation, faults, .. } = self;
+        let Self { number, genesis, start, chunks, method, log_len, cut, is_renewed, preparation, faults, .. } = self;
         let outcome = loaded.map_or_else(|| start.apply(&genesis, &chunks, &method), Ok);
 
         // The remaining steps are only for content that has accepted every change.
@@ -289,7 +292,8 @@ impl<D: Document> ContentUpdate<D> {
             }
             updated.is_at_checkpoint = updated.checkpoint.is_some();
         }
-        updated.image = Image::from_document(document, faults);
+        updated.image =
+            if is_renewed { document.take_image(0).map(Image) } else { Image::from_document(document, faults) };
 
         if let Method::Trial | Method::Page { is_last: true, .. } = method {
             document.prepare_corrections();

@@ -28,6 +28,8 @@ pub(super) const ENTRIES_MAX: usize = 100_000;
 #[derive(Clone, Debug, Default)]
 pub struct Indexes {
     built: Arc<RwLock<BTreeMap<ScopedCollection, BuiltIndex>>>,
+    /// The scopes that this server holds.
+    scopes: Vec<Scope>,
     /// Asks the follower to catch up. It answers on the enclosed channel.
     catch_up: Option<mpsc::Sender<oneshot::Sender<()>>>,
 }
@@ -67,8 +69,9 @@ impl Indexes {
     /// Returns the indexes, and the task that builds and updates them until shutdown. `zone` is the server's own.
     pub fn follow(handle: Handle, collections: Collections, zone: &str) -> (Self, impl Future<Output = ()> + use<>) {
         let (catch_up, waiting) = mpsc::channel(WAITING_MAX);
-        let indexes = Self { built: Arc::default(), catch_up: Some(catch_up) };
-        let follower = Follower::new(handle, collections, Scope::Zone(zone.into()), indexes.built.clone());
+        let scopes = [Scope::Global, Scope::Zone(zone.into())];
+        let indexes = Self { built: Arc::default(), scopes: scopes.to_vec(), catch_up: Some(catch_up) };
+        let follower = Follower::new(handle, collections, scopes, indexes.built.clone());
         (indexes, async { _ = follower.run(waiting).await })
     }
 
@@ -106,19 +109,16 @@ impl Indexes {
         filter: &Filter,
         readable: &KeySet,
     ) -> Option<Vec<(Scope, Candidates)>> {
-        let is_served =
-            self.read().iter().any(|((_, name), built)| **name == *collection && built.index.serves(filter));
+        let is_served = self.in_each_scope(&self.read(), collection).any(|(_, built)| built.index.serves(filter));
         if !is_served {
             return None;
         }
         self.caught_up().await?;
 
         let mut scopes = Vec::new();
-        for ((scope, name), built) in self.read().iter() {
-            if **name == *collection {
-                let candidates = built.ready()?.candidates(filter, readable, ENTRIES_MAX)?;
-                scopes.push((scope.clone(), candidates));
-            }
+        for (scope, built) in self.in_each_scope(&self.read(), collection) {
+            let candidates = built.ready()?.candidates(filter, readable, ENTRIES_MAX)?;
+            scopes.push((scope.clone(), candidates));
         }
         if scopes.is_empty() { None } else { Some(scopes) }
     }
@@ -127,13 +127,13 @@ impl Indexes {
     #[doc(hidden)]
     pub async fn status(&self, collection: &str) -> Vec<IndexStatus> {
         self.caught_up().await;
-        let status = |((scope, _), BuiltIndex { index, state, .. }): (&ScopedCollection, &BuiltIndex)| IndexStatus {
+        let status = |(scope, BuiltIndex { index, state, .. }): (&Scope, &BuiltIndex)| IndexStatus {
             scope: scope.clone(),
             state: state.clone(),
             documents: index.len(),
             bytes: index.bytes(),
         };
-        self.read().iter().filter(|((_, name), _)| **name == *collection).map(status).collect()
+        self.in_each_scope(&self.read(), collection).map(status).collect()
     }
 
     /// The collections, as `SCOPE/NAME`, whose indexes are [too large](IndexState::TooLarge).
@@ -155,6 +155,14 @@ impl Indexes {
         let (answer, answered) = oneshot::channel();
         self.catch_up.as_ref()?.try_send(answer).ok()?;
         tokio::time::timeout(CATCH_UP_TIMEOUT, answered).await.ok()?.ok()
+    }
+
+    fn in_each_scope<'a>(
+        &'a self,
+        all: &'a BTreeMap<ScopedCollection, BuiltIndex>,
+        collection: &str,
+    ) -> impl Iterator<Item = (&'a Scope, &'a BuiltIndex)> {
+        self.scopes.iter().filter_map(move |scope| Some((scope, all.get(&(scope.clone(), collection.into()))?)))
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<ScopedCollection, BuiltIndex>> {
@@ -181,5 +189,33 @@ impl IndexState {
             Self::Ready => "ready",
             Self::TooLarge => "too_large",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::accounts::Caller;
+    use crate::collections::CollectionSettings;
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_declaration_visits_no_other_collection() {
+        let fixture = Fixture::start();
+        let collections = Collections::new(fixture.store(), fixture.audit());
+        let (indexes, follower) = Indexes::follow(fixture.store().handle().clone(), collections.clone(), "gb");
+        tokio::spawn(follower);
+        let declare = async |name: &str, fields: &[&str]| {
+            let indexes_of_name = fields.iter().map(|field| (*field).to_owned()).collect();
+            let settings = CollectionSettings { indexes: indexes_of_name, ttl: None };
+            collections.put(&Caller::machine(), name, settings).await.unwrap();
+            indexes.status(name).await.len()
+        };
+        assert_eq!((declare("kept", &["a"]).await, declare("other", &["a"]).await), (2, 2));
+
+        // A visit would build these indexes again.
+        indexes.built.write().unwrap().retain(|(_, name), _| &**name != "other");
+        assert_eq!((declare("new", &["a"]).await, declare("new", &[]).await), (2, 0));
+        assert_eq!(indexes.read().len(), 2);
     }
 }

@@ -6,7 +6,7 @@
 //! A collection's settings *declare* its indexes. If the stream lags, a document can be purged before the task has seen
 //! its delete. A *sweep* then goes through the indexes shard by shard, and removes the purged documents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use super::{BuiltIndex, IndexState, ScopedCollection};
-use crate::collections::{COLLECTION_SETTINGS, Collections};
+use crate::accounts::OWN_COLLECTIONS;
+use crate::collections::{Collections, is_settings};
 use crate::documents::search::{Index, IndexedField, Subject};
 
 /// The estimated memory of all indexes together.
@@ -34,8 +35,12 @@ const GATHER: Duration = Duration::from_millis(100);
 pub(super) struct Follower {
     handle: Handle,
     collections: Collections,
-    zone: Scope,
+    scopes: [Scope; 2],
     built: Arc<RwLock<BTreeMap<ScopedCollection, BuiltIndex>>>,
+    /// The indexes whose build may be unfinished.
+    building: BTreeSet<ScopedCollection>,
+    /// The estimated memory of all indexes.
+    bytes: usize,
     /// Documents may have been purged before the stream showed their deletes. Holds the next shard to look through.
     sweep: Option<usize>,
 }
@@ -44,10 +49,10 @@ impl Follower {
     pub(super) const fn new(
         handle: Handle,
         collections: Collections,
-        zone: Scope,
+        scopes: [Scope; 2],
         built: Arc<RwLock<BTreeMap<ScopedCollection, BuiltIndex>>>,
     ) -> Self {
-        Self { handle, collections, zone, built, sweep: None }
+        Self { handle, collections, scopes, built, building: BTreeSet::new(), bytes: 0, sweep: None }
     }
 
     /// Answers each of `waiting` once the indexes have every update from before its arrival.
@@ -57,12 +62,13 @@ impl Follower {
         let mut queries = Vec::new();
         loop {
             let sequence = self.handle.sequence().await?;
-            self.apply_declarations().await?;
+            for (name, fields) in self.collections.indexes().await? {
+                self.declare(&name, &fields);
+            }
             self.follow_while_indexed(sequence, &mut waiting, &mut queries).await?;
 
             answer(&mut queries);
-            let is_declaration = |id: &DocumentId| id.collection() == COLLECTION_SETTINGS;
-            queries.extend(wait_for_work(&mut waiting, &mut declarations, is_declaration).await?);
+            queries.extend(wait_for_work(&mut waiting, &mut declarations, is_settings).await?);
         }
     }
 
@@ -98,8 +104,13 @@ impl Follower {
     async fn catch_up(&mut self, changes: &mut ChangeStream) -> Result<(), Stopped> {
         loop {
             let mut page = changes.next_page(knob!("page_documents", PAGE)).await?;
-            if page.changes.iter().any(|summary| summary.id.collection() == COLLECTION_SETTINGS) {
-                self.apply_declarations().await?;
+            // The stream names each change of settings, because their records are never purged.
+            for summary in page.changes.iter().filter(|summary| is_settings(&summary.id)) {
+                let name = summary.id.key();
+                let fields = self.collections.get(name).await?.indexes;
+                if !name.starts_with(OWN_COLLECTIONS) {
+                    self.declare(name, &fields);
+                }
             }
             if page.may_miss_deletes {
                 self.set_sweep(Some(0));
@@ -121,36 +132,48 @@ impl Follower {
         changes.retain(|summary| !all.is_empty() && is_indexed(&summary.id));
     }
 
-    /// Drops the indexes that are no longer declared, and begins those that are new or have other fields.
-    async fn apply_declarations(&self) -> Result<(), Stopped> {
-        let declared = self.collections.indexes().await?;
-        let mut all = self.lock_indexes();
-        let mut old = std::mem::take(&mut *all);
-
-        for (name, fields) in declared {
-            // A later release may know more forms of fields.
-            let fields: Vec<IndexedField> = fields.iter().filter_map(|field| IndexedField::parse(field).ok()).collect();
-            for scope in [Scope::Global, self.zone.clone()] {
-                let scoped = (scope, Arc::from(name.as_str()));
-                let is_same = old.get(&scoped).is_some_and(|built| built.index.fields() == fields);
-                let kept = if is_same { old.remove(&scoped) } else { None };
-                let built = kept.unwrap_or_else(|| BuiltIndex::empty(fields.clone(), IndexState::Building(None)));
-                all.insert(scoped, built);
+    /// Gives a collection the indexes of these fields, unless it has them. Without any field, it drops its indexes.
+    fn declare(&mut self, name: &str, declared: &BTreeSet<String>) {
+        // A later release may know more forms of fields.
+        let fields: Vec<IndexedField> = declared.iter().filter_map(|field| IndexedField::parse(field).ok()).collect();
+        for scope in self.scopes.clone() {
+            let scoped = (scope, Arc::from(name));
+            if declared.is_empty() {
+                self.replace(scoped, None);
+            } else if self.lock_indexes().get(&scoped).is_none_or(|built| built.index.fields() != fields) {
+                self.building.insert(scoped.clone());
+                self.replace(scoped, Some(BuiltIndex::empty(fields.clone(), IndexState::Building(None))));
             }
         }
+    }
 
-        // Unlock before `old` is dropped: freeing a large index takes a while, and queries must not wait for it.
-        drop(all);
-        Ok(())
+    /// Replaces an index by an empty one, or removes it.
+    fn replace(&mut self, scoped: ScopedCollection, empty: Option<BuiltIndex>) {
+        // The lock ends before `old` is dropped: freeing a large index takes a while, and queries must not wait for it.
+        let old = match empty {
+            Some(empty) => self.lock_indexes().insert(scoped, empty),
+            None => self.lock_indexes().remove(&scoped),
+        };
+        self.bytes -= old.map_or(0, |old| old.index.bytes());
+    }
+
+    /// Changes an index, if the document's collection has one.
+    fn edit_index(&mut self, id: &DocumentId, edit: impl FnOnce(&mut Index)) {
+        let mut all = self.built.write().unwrap_or_else(PoisonError::into_inner);
+        let Some(BuiltIndex { index, .. }) = all.get_mut(&collection_of(id)) else { return };
+        self.bytes -= index.bytes();
+        edit(index);
+        self.bytes += index.bytes();
     }
 
     /// Adds one page of documents to an index that is being built. Returns false if no build is left.
-    async fn build_step(&self) -> Result<bool, Stopped> {
-        let next = |(scoped, built): (&ScopedCollection, &BuiltIndex)| match &built.state {
-            IndexState::Building(after) => Some((scoped.clone(), after.clone())),
-            IndexState::Ready | IndexState::TooLarge => None,
+    async fn build_step(&mut self) -> Result<bool, Stopped> {
+        let Some(scoped) = self.building.first().cloned() else { return Ok(false) };
+        let state = self.lock_indexes().get(&scoped).map(|built| built.state.clone());
+        let Some(IndexState::Building(after)) = state else {
+            self.building.remove(&scoped);
+            return Ok(true);
         };
-        let Some((scoped, after)) = self.lock_indexes().iter().find_map(next) else { return Ok(false) };
 
         let (scope, name) = scoped.clone();
         let size = knob!("page_documents", PAGE);
@@ -180,7 +203,7 @@ impl Follower {
         }
 
         for id in self.handle.purged_among(&documents).await? {
-            self.lock_indexes().entry(collection_of(&id)).and_modify(|built| built.index.remove(id.key()));
+            self.edit_index(&id, |index| index.remove(id.key()));
         }
 
         let next = shard + 1;
@@ -196,7 +219,7 @@ impl Follower {
     }
 
     /// Reads the current values of these documents, and indexes them.
-    async fn update(&self, mut documents: &[Summary]) -> Result<(), Stopped> {
+    async fn update(&mut self, mut documents: &[Summary]) -> Result<(), Stopped> {
         while !documents.is_empty() {
             let ids: Vec<&DocumentId> = documents.iter().map(|summary| &summary.id).collect();
             let stored = self.handle.stored_json(ids.into_iter()).await?;
@@ -219,14 +242,12 @@ impl Follower {
         Ok(())
     }
 
-    fn index_document(&self, id: &DocumentId, read: Result<(Wall, Value), ReadError>) {
-        let mut all = self.lock_indexes();
-        let Some(BuiltIndex { index, .. }) = all.get_mut(&collection_of(id)) else { return };
-        match read {
+    fn index_document(&mut self, id: &DocumentId, read: Result<(Wall, Value), ReadError>) {
+        self.edit_index(id, |index| match read {
             Ok((modified, value)) => index.set(Subject { key: id.key(), modified, value: &value }),
             Err(ReadError::NotFound | ReadError::Gone { .. }) => index.remove(id.key()),
             Err(_) => index.set_unknown(id.key()),
-        }
+        });
     }
 
     /// Asks the engine for the time of modification and the value of a document that has no stored value.
@@ -236,23 +257,22 @@ impl Follower {
     }
 
     /// Drops the largest index if all together take too much memory.
-    fn enforce_limit(&self) {
-        let mut all = self.lock_indexes();
-        if all.values().map(|built| built.index.bytes()).sum::<usize>() <= BYTES_MAX {
+    fn enforce_limit(&mut self) {
+        if self.bytes <= BYTES_MAX {
             return;
         }
 
-        let Some(((scope, name), built)) = all.iter_mut().max_by_key(|(_, built)| built.index.bytes()) else { return };
+        let all = self.lock_indexes();
+        let Some((scoped, largest)) = all.iter().max_by_key(|(_, built)| built.index.bytes()) else { return };
+        let (scope, name) = scoped.clone();
+        let empty = BuiltIndex::empty(largest.index.fields().to_vec(), IndexState::TooLarge);
+        drop(all);
+
         tracing::warn!(
             "the indexes of {scope}/{name} are dropped, because all indexes would exceed {} GiB",
             BYTES_MAX >> 30
         );
-        let empty = BuiltIndex::empty(built.index.fields().to_vec(), IndexState::TooLarge);
-        let dropped = std::mem::replace(built, empty);
-
-        // Unlock first: freeing a large index takes a while.
-        drop(all);
-        drop(dropped);
+        self.replace((scope, name), Some(empty));
     }
 
     fn lock_indexes(&self) -> RwLockWriteGuard<'_, BTreeMap<ScopedCollection, BuiltIndex>> {

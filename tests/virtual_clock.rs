@@ -11,6 +11,7 @@ mod disk;
 mod http;
 mod leaves;
 mod proxy;
+mod quotas;
 mod revocations;
 mod server;
 mod slow_reader;

@@ -10,7 +10,7 @@ export interface Quota {
   /** Of the keys, and of the values as compact JSON. */
   bytes: number;
   maxBytes?: number;
-  /** Of the stored changes, including those of deleted documents. Only with `maxBytes`. */
+  /** Of old versions, deleted documents, and the records that the user has caused. */
   historyBytes?: number;
   maxHistoryBytes?: number;
 }

@@ -41,7 +41,7 @@ pub struct QuotaInfo {
     pub bytes: u64,
     /// Null if their size is unlimited.
     pub max_bytes: Option<u64>,
-    /// The stored changes of these documents, including deleted ones. Omitted if their size is unlimited.
+    /// The old versions and deleted documents, and the records that the user has caused, such as tokens and shares.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]
     pub history_bytes: Option<u64>,

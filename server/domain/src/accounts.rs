@@ -38,6 +38,7 @@ pub(crate) mod store;
 mod throttle;
 mod time_zone;
 pub(crate) mod token;
+pub(crate) mod usage;
 pub(crate) mod user;
 mod user_limits;
 

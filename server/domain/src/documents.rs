@@ -79,6 +79,7 @@ use crate::collections::Collections;
 /// Names the caller in each change, and audits the edits that people make. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct DocumentWriter {
+    store: Arc<IndexedStore>,
     holdings: Holdings,
     audit: AuditLog,
     collections: Collections,
@@ -94,7 +95,15 @@ impl DocumentWriter {
         let collections = Collections::new(store, audit);
         let rules = Arc::new(Rules::new(store, &collections));
         let rebuilds = Arc::new(Semaphore::new(based::REBUILDS_MAX));
-        Self { holdings, audit: audit.clone(), rules, collections, rebuilds, branches: Arc::default() }
+        Self {
+            store: store.clone(),
+            holdings,
+            audit: audit.clone(),
+            rules,
+            collections,
+            rebuilds,
+            branches: Arc::default(),
+        }
     }
 
     #[doc(hidden)]

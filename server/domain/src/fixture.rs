@@ -11,6 +11,7 @@ use knot_node::storage::JournaledStorage;
 use knot_node::tls::Trust;
 use knot_node::websocket::Dialer;
 use knot_node::{Node, NodeOptions};
+use serde_json::Value;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -32,6 +33,9 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
+    /// An operation on one record ends within this many calls into the driver.
+    pub(crate) const DELAYS_MAX: usize = 16;
+
     pub(crate) fn start() -> Self {
         let folder = TempDir::new().unwrap();
         let seed = [3; 32];
@@ -99,6 +103,14 @@ impl Fixture {
     pub(crate) async fn administrator(&self, name: &str) -> Caller {
         let id = self.accounts.create_user(&Caller::machine(), Self::new_user(name)).await.unwrap();
         self.accounts.directory().active_caller(&id, None, None).unwrap()
+    }
+
+    /// Writes without the write lock, as a peer does, after `delay` calls into the driver.
+    pub(crate) async fn merge_after(&self, delay: usize, collection: &str, key: &str, patch: Value) {
+        for _ in 0..delay {
+            self.store().handle().query(|_, _| ()).await.unwrap();
+        }
+        self.store().merge(collection, key, patch).await.unwrap();
     }
 
     pub(crate) fn new_user(name: &str) -> NewUser {

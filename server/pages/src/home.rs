@@ -67,10 +67,10 @@ impl Home {
         }
     }
 
-    /// The size of the history and its limit. Empty without a limit.
+    /// The size of the history and its limit.
     fn history(QuotaUse { quota, history_bytes, .. }: &QuotaUse) -> String {
-        let sizes = history_bytes.zip(quota.history_bytes());
-        sizes.map(|(used, limit)| format!("{} of {}", format_bytes(used), format_bytes(limit))).unwrap_or_default()
+        let describe = |limit| format!("{} of {}", format_bytes(*history_bytes), format_bytes(limit));
+        quota.history_bytes().map(describe).unwrap_or_default()
     }
 }
 

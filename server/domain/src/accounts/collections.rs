@@ -1,5 +1,7 @@
 //! Names of the account collections.
 
+use std::time::Duration;
+
 /// The prefix of all system collections.
 pub const OWN_COLLECTIONS: &str = "knot.";
 /// By user id: the profile, roles, groups and quotas.
@@ -26,3 +28,9 @@ pub const SHARES: &str = "knot.shares";
 pub(crate) const SHARING: &str = "knot.sharing";
 /// By the digest of the code: invitations, including used and revoked ones.
 pub const INVITATIONS: &str = "knot.invitations";
+/// By user id: `{"requests"}`. Its stored changes count the records that a user with a quota has caused.
+pub(crate) const USAGE: &str = "knot.usage";
+/// By a hash of a document, a user and an idempotency key: `{"was_deleted"}`, for a delete that has found no document.
+pub(crate) const MISSED_DELETES: &str = "knot.missed-deletes";
+/// How long a missed delete is remembered.
+pub(crate) const MISSED_DELETE_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);

@@ -163,7 +163,7 @@ impl Maintenance {
         if round % ROUNDS_PER_TOKEN_SWEEP == FIRST_TOKEN_SWEEP_ROUND {
             self.uses.sweep(token_checks).await?;
         }
-        expiry.expire().await
+        expiry.expire(self.store.is_leaf()).await
     }
 
     /// Marks the shares that have lost to a revocation, so that they expire, and earlier releases refuse them too.

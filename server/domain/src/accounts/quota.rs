@@ -10,6 +10,7 @@ use knot_engine::documents::DocumentId;
 use super::access::prefix_for;
 use super::directory::Directory;
 use super::grant::{Grant, USER_ID};
+use super::permission::Permission;
 use super::refusal::Refusal;
 use super::user::User;
 
@@ -17,6 +18,9 @@ use super::user::User;
 const HISTORY_FACTOR: u64 = 128;
 /// A change takes far more room than a tiny document does.
 const HISTORY_BYTES_MIN: u64 = 10_000_000;
+/// What a record counts as history, with its tombstone and its audit entry. Without a limit on bytes, a deleted document
+/// counts the same.
+pub(crate) const RECORD_BYTES: u64 = 1_000;
 
 const BYTE_UNITS: [(&str, u64); 8] = [
     ("", 1),
@@ -108,11 +112,12 @@ impl Quota {
         Self { documents: lower(self.documents, other.documents), bytes: lower(self.bytes, other.bytes) }
     }
 
-    /// The limit on the stored changes of the documents, including deleted ones.
+    /// The limit on the history: old versions, deleted documents, and the records that the user has caused.
     #[doc(hidden)]
     #[must_use]
     pub fn history_bytes(self) -> Option<u64> {
-        self.bytes.map(|bytes| bytes.saturating_mul(HISTORY_FACTOR).max(HISTORY_BYTES_MIN))
+        let bytes = self.bytes.or(self.documents.map(|documents| documents.saturating_mul(RECORD_BYTES)))?;
+        Some(bytes.saturating_mul(HISTORY_FACTOR).max(HISTORY_BYTES_MIN))
     }
 
     /// Whether neither limit exceeds that of `other`.
@@ -159,6 +164,15 @@ impl Directory {
                 quota: source.quota(),
             })
             .collect()
+    }
+
+    /// The limit on the records that the user causes, which is the largest history of their quotas. `None` without any.
+    pub(super) fn record_bytes_max(&self, user: &str) -> Option<u64> {
+        let user = self.user(user)?;
+        if self.permissions(user).has(Permission::EditDocuments) {
+            return None;
+        }
+        self.write_rights(user).filter_map(|right| right.source.quota().history_bytes()).max()
     }
 
     fn write_rights<'a>(&'a self, user: &'a User) -> impl Iterator<Item = WriteRight<'a>> {

@@ -159,6 +159,12 @@ pub enum Refusal {
         /// The time until the next one is allowed.
         wait_s: u64,
     },
+    /// The user has made the cluster store more records than their quota allows for history.
+    #[error("your recent logins, tokens, shares and other requests exceed the history of your quota")]
+    TooManyRecords {
+        /// The time until the next request of this kind is allowed.
+        wait_s: u64,
+    },
     /// The password is right, and the user has a second factor. With the secret, the login page resumes the login.
     #[error("this account also needs the code of its second factor")]
     NeedsCode(Secret),

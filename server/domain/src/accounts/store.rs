@@ -17,6 +17,8 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLockReadGuard};
 
+use knot_node::handle::Stopped;
+
 use super::caller::Caller;
 use super::directory::Directory;
 use super::error::AccountError;
@@ -24,6 +26,7 @@ use super::indexer::Indexer;
 use super::permission::Permission;
 use super::refusal::Refusal;
 use super::secret::Secret;
+use super::usage::{CountedRequest, RecordUsage};
 use crate::records::store::{RecordStore, WriteLock};
 
 /// Adds the directory and callers to a [`RecordStore`], to which it dereferences. A part that needs neither takes the
@@ -32,12 +35,14 @@ use crate::records::store::{RecordStore, WriteLock};
 pub(crate) struct IndexedStore {
     records: Arc<RecordStore>,
     indexer: Indexer,
+    usage: RecordUsage,
     is_leaf: AtomicBool,
 }
 
 impl IndexedStore {
     pub(crate) fn new(records: &Arc<RecordStore>, indexer: Indexer) -> Self {
-        Self { records: records.clone(), indexer, is_leaf: AtomicBool::new(false) }
+        let usage = RecordUsage::new(records.handle().clone());
+        Self { records: records.clone(), indexer, usage, is_leaf: AtomicBool::new(false) }
     }
 
     pub(crate) fn records(&self) -> &Arc<RecordStore> {
@@ -99,6 +104,22 @@ impl IndexedStore {
             refreshed.require(permission)?;
         }
         Ok((lock, refreshed))
+    }
+
+    /// [Counts](super::usage) a request against the user's quotas, if there are any. Call it after the request's checks,
+    /// and before its writes. What a leaf stores stays there, so it counts nothing.
+    pub(crate) async fn count_request(&self, user: Option<&str>, kind: CountedRequest) -> Result<(), AccountError> {
+        let Some(user) = user else { return Ok(()) };
+        let bytes_max = self.directory().record_bytes_max(user);
+        match bytes_max {
+            Some(bytes_max) if !self.is_leaf() => Box::pin(self.usage.count(user, kind, bytes_max)).await,
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// What the user's counted requests add to the history of each quota.
+    pub(crate) async fn record_bytes(&self, user: &str) -> Result<u64, Stopped> {
+        self.usage.bytes(user).await
     }
 
     /// Whether a role of the user requires a second factor. For a leaf, its cluster checks that.

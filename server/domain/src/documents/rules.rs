@@ -70,8 +70,8 @@ pub struct QuotaUse {
     pub area: Area,
     pub quota: Quota,
     pub used: Used,
-    /// `None` unless the quota limits the history.
-    pub history_bytes: Option<u64>,
+    /// It includes the records that the user has caused.
+    pub history_bytes: u64,
 }
 
 /// What all writers of a server share.
@@ -109,13 +109,12 @@ impl Rules {
             limited.map(|grant| (Area::from_grant(grant, user), grant.quota())).collect()
         };
 
+        let record_bytes = self.store.record_bytes(user).await?;
         let mut uses = Vec::new();
         for (area, quota) in quotas {
             let mut tally = self.ledger.lock(&area).await?;
-            let history_bytes = match quota.history_bytes() {
-                Some(_) => Some(self.ledger.history_bytes(&area, &mut tally, 0).await?),
-                None => None,
-            };
+            let history = self.ledger.history_size(&area, &mut tally, |_| true).await?;
+            let history_bytes = history.bytes_under(&quota) + record_bytes;
             uses.push(QuotaUse { used: tally.used(), history_bytes, area, quota });
         }
         Ok(uses)
@@ -146,8 +145,13 @@ impl Rules {
     }
 
     /// Waits for the other writers of these documents and areas. Keep the guard until the writes are durable.
-    pub(crate) async fn lock(&self, documents: &[DocumentRules]) -> Result<WriteGuard, AccountError> {
-        WriteGuard::new(&self.ledger, &self.locks, documents).await
+    pub(crate) async fn lock(&self, by: &Access, documents: &[DocumentRules]) -> Result<WriteGuard, AccountError> {
+        let has_quota = documents.iter().any(|rules| !rules.quotas.is_empty());
+        let record_bytes = match by.caller().user() {
+            Some(user) if has_quota => self.store.record_bytes(user).await?,
+            Some(_) | None => 0,
+        };
+        WriteGuard::new(&self.ledger, &self.locks, documents, record_bytes).await
     }
 
     /// Runs a long check on a thread that may block. At most [`JOBS_MAX`] run at once.

@@ -309,7 +309,7 @@ impl DocumentWriter {
         key: IdempotencyKey,
     ) -> Result<Result<Edited, EditError>, Stopped> {
         let handle = self.holdings.handle();
-        let delete = KeyedDelete::new(handle, by, &request.document, key);
+        let delete = KeyedDelete::new(&self.store, by, &request.document, key);
         if let Some(error) = delete.earlier_miss().await? {
             return Ok(Err(error));
         }

@@ -352,7 +352,10 @@ impl ApiError {
 
     /// The `Retry-After` of a 429.
     pub const fn wait_s(&self) -> Option<u64> {
-        if let Self::Refused(Refusal::TooManyTries { wait_s } | Refusal::TooManySignUps { wait_s }) = self {
+        if let Self::Refused(
+            Refusal::TooManyTries { wait_s } | Refusal::TooManySignUps { wait_s } | Refusal::TooManyRecords { wait_s },
+        ) = self
+        {
             return Some(*wait_s);
         }
         if let Self::UserBusy(busy) = self { Some(busy.wait_s()) } else { None }

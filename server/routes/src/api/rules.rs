@@ -106,7 +106,7 @@ async fn quotas(
             max_documents: quota.documents,
             bytes: used.bytes,
             max_bytes: quota.bytes,
-            history_bytes,
+            history_bytes: Some(history_bytes),
             max_history_bytes: quota.history_bytes(),
         })
     };

@@ -21,7 +21,7 @@ use crate::accounts::share::DECISION;
 use crate::accounts::token::Token;
 use crate::accounts::user::User;
 use crate::clock::Clock;
-use crate::records::condition::if_unchanged;
+use crate::records::condition::{ATTEMPTS_MAX, if_unchanged};
 use crate::records::error::RecordError;
 use crate::records::fields::{deletion, revocation};
 use crate::records::store::RecordStore;
@@ -91,11 +91,17 @@ impl Restorer {
         if !is_portable(&id) {
             return Err(Refusal::invalid("collection", "only a restore of the whole cluster includes it").into());
         }
-        if id.collection().starts_with(OWN_COLLECTIONS) {
-            self.restore_record(by, id, value).await
-        } else {
-            self.write(by, EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put))).await
+        if !id.collection().starts_with(OWN_COLLECTIONS) {
+            return self.write(by, EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put))).await;
         }
+
+        for _ in 0..ATTEMPTS_MAX {
+            match self.restore_record(by, id.clone(), value.clone()).await {
+                Err(AccountError::Edit(EditError::Precondition { .. })) => {}
+                outcome => return outcome,
+            }
+        }
+        Err(EditError::Busy.into())
     }
 
     /// Restores a document of a system collection. Without a `saved` value, it marks the record as deleted or revoked.
@@ -169,5 +175,28 @@ fn removal_patch(collection: &str, now: i64) -> Value {
         USERS => User::deletion(now),
         TEMPLATE_VARIABLES => json!({"deleted_at": now, "value": null}),
         _ => deletion(now),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::accounts::GROUPS;
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_restore_succeeds_although_a_peer_changes_the_record_meanwhile() {
+        let fixture = Fixture::start();
+        let restorer = Restorer::new(fixture.records(), fixture.clock());
+        let id = DocumentId::new(Scope::Global, GROUPS, "web").unwrap();
+        fixture.records().create(GROUPS, "web", json!({"name": "web"})).await.unwrap();
+
+        for delay in 0..Fixture::DELAYS_MAX {
+            let saved = json!({"name": format!("saved {delay}")});
+            let peer = fixture.merge_after(delay, GROUPS, "web", json!({"name": format!("peer {delay}")}));
+            let by = Caller::machine();
+            let (restored, ()) = tokio::join!(restorer.restore(&by, id.clone(), Some(saved)), peer);
+            assert_eq!(restored, Ok(Restored::Changed), "delay {delay}");
+        }
     }
 }

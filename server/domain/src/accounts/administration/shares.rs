@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
+use knot_engine::EditError;
 use knot_engine::documents::Scope;
 use serde_json::json;
 
@@ -23,8 +24,10 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::rights::DecidingPatch;
 use crate::accounts::share::{DECISION, DocumentShare, NO_ACCESS, RIGHT_DIGITS, Receiver};
 use crate::accounts::store::IndexedStore;
+use crate::accounts::usage::CountedRequest;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
+use crate::records::condition::ATTEMPTS_MAX;
 use crate::records::fields::revocation;
 use crate::records::store::RecordStore;
 use crate::unicode::folded;
@@ -84,31 +87,21 @@ impl Shares {
     pub async fn create(&self, by: &Caller, to: NamedReceiver<'_>, grant: &Grant) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
-        let PlannedShare { mut share, replaced } = plan(&self.store.directory(), by, to, grant)?;
+        let right = plan(&self.store.directory(), by, to, grant)?.share.right();
+        self.store.count_request(by.user(), CountedRequest::Share).await?;
 
-        // A repeated request keeps the share. It still counts as a decision, against a wider share that has not
-        // arrived.
-        if let [same] = replaced.as_slice()
-            && same.grant == share.grant
-            && self.store.directory().shares().get(&same.id) == Some(same)
-        {
-            self.decide(&share, share.grant.access()).await?;
-            RecordStore::depend_on(SHARES, &same.id);
-            return Ok(same.id.clone());
+        // The lock does not stop peers, and another server may be storing the same request. So read the last record
+        // before the directory, and start over if a peer has taken the next id since.
+        for _ in 0..ATTEMPTS_MAX {
+            let last_counter = self.last_counter(right.clone()).await?;
+            self.store.caught_up().await?;
+            let planned = plan(&self.store.directory(), by, to, grant)?;
+            match self.write(by, planned, last_counter).await {
+                Err(AccountError::Edit(EditError::Precondition { .. })) => {}
+                outcome => return outcome,
+            }
         }
-
-        let step = if replaced.is_empty() { COUNTER_STEP_AFTER_REVOCATION } else { 1 };
-        share.id = self.next_id(&share, step).await?;
-        share.created_at = self.clock.now();
-        let mut document = share.document();
-        document[DECISION] = self.decide(&share, share.grant.access()).await?.into();
-        self.store.create(SHARES, &share.id, document).await?;
-        // This comes last, so that the receiver never lacks both shares. The decision already bounds the old ones.
-        self.mark_revoked(&replaced).await?;
-
-        self.audit_share(by, "share.create", "created", &share).await;
-        self.store.caught_up().await?;
-        Ok(share.id)
+        Err(EditError::Busy.into())
     }
 
     /// The shares of a user, oldest first. The caller must be that user or have `ManageUsers`.
@@ -155,6 +148,41 @@ impl Shares {
         self.mark_revoked(&shares).await
     }
 
+    /// Stores a share under the id after `last_counter`, and returns that id. Fails if the id is taken.
+    async fn write(
+        &self,
+        by: &Caller,
+        planned: PlannedShare,
+        last_counter: Option<u32>,
+    ) -> Result<String, AccountError> {
+        let PlannedShare { mut share, replaced } = planned;
+
+        // A repeated request keeps the share. It still counts as a decision, against a wider share that has not
+        // arrived.
+        if let [same] = replaced.as_slice()
+            && same.grant == share.grant
+            && self.store.directory().shares().get(&same.id) == Some(same)
+        {
+            self.decide(&share, share.grant.access()).await?;
+            RecordStore::depend_on(SHARES, &same.id);
+            return Ok(same.id.clone());
+        }
+
+        let step = if replaced.is_empty() { COUNTER_STEP_AFTER_REVOCATION } else { 1 };
+        let counter = last_counter.map_or(0, |counter| counter.saturating_add(step));
+        share.id = format!("{}{counter:08x}", share.right());
+        share.created_at = self.clock.now();
+        let mut document = share.document();
+        document[DECISION] = self.decide(&share, share.grant.access()).await?.into();
+        self.store.create(SHARES, &share.id, document).await?;
+        // This comes last, so that the receiver never lacks both shares. The decision already bounds the old ones.
+        self.mark_revoked(&replaced).await?;
+
+        self.audit_share(by, "share.create", "created", &share).await;
+        self.store.caught_up().await?;
+        Ok(share.id)
+    }
+
     /// Stores a decision about the share's right, and returns its id.
     async fn decide(&self, share: &DocumentShare, access: &str) -> Result<String, AccountError> {
         let stored = self.store.read(SHARING, &share.giver).await?.unwrap_or_default();
@@ -178,16 +206,12 @@ impl Shares {
         Ok(self.store.merge(SHARES, &share.id, revocation(self.clock.now())).await?)
     }
 
-    /// The id for a new share: its hash, and a counter `step` above that of the last record with this hash.
-    async fn next_id(&self, share: &DocumentShare, step: u32) -> Result<String, AccountError> {
-        let hash = share.right();
-        let prefix = hash.clone();
+    /// The counter in the id of the last record of this right.
+    async fn last_counter(&self, right: String) -> Result<Option<u32>, AccountError> {
         let query =
-            self.store.handle().query(move |engine, _| engine.list_backwards(&Scope::Global, SHARES, &prefix, None, 1));
+            self.store.handle().query(move |engine, _| engine.list_backwards(&Scope::Global, SHARES, &right, None, 1));
         let last = query.await?.pop();
-        let last_counter = last.and_then(|last| u32::from_str_radix(last.id.key().get(RIGHT_DIGITS..)?, 16).ok());
-        let counter = last_counter.map_or(0, |counter| counter.saturating_add(step));
-        Ok(format!("{hash}{counter:08x}"))
+        Ok(last.and_then(|last| u32::from_str_radix(last.id.key().get(RIGHT_DIGITS..)?, 16).ok()))
     }
 
     async fn audit_share(&self, by: &Caller, event: &'static str, verb: &str, share: &DocumentShare) {
@@ -293,4 +317,33 @@ fn receiver_name(directory: &Directory, receiver: &Receiver) -> Option<String> {
         Receiver::User(id) => directory.username(directory.user(id)?).into_owned(),
         Receiver::Group(id) => directory.group_name(directory.group(id)?).into_owned(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::accounts::{ROLES, USERS, grant};
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_share_that_arrives_during_the_same_request_is_its_answer() {
+        let fixture = Fixture::start();
+        let store = fixture.store();
+        let ann = fixture.administrator("ann").await;
+        fixture.administrator("bob").await;
+        let sharing = ["write+share:todos".parse().unwrap()].into();
+        store.create(ROLES, "app", grant::with_grants(json!({"name": "App"}), &sharing)).await.unwrap();
+        store.merge(USERS, ann.user().unwrap(), json!({"roles": {"app": true}})).await.unwrap();
+        store.caught_up().await.unwrap();
+
+        for delay in 0..Fixture::DELAYS_MAX {
+            let grant = Grant::new("todos", &format!("{delay}:"), "read").unwrap();
+            let share = plan(&store.directory(), &ann, NamedReceiver::User("bob"), &grant).unwrap().share;
+            let id = format!("{}00000000", share.right());
+            let peer = fixture.merge_after(delay, SHARES, &id, share.document());
+            let (created, ()) =
+                tokio::join!(fixture.accounts().shares().create(&ann, NamedReceiver::User("bob"), &grant), peer);
+            assert_eq!(created.as_ref(), Ok(&id), "delay {delay}");
+        }
+    }
 }

@@ -30,6 +30,7 @@ use crate::accounts::secret::Secret;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::time_zone::named_time_zone;
 use crate::accounts::token::Token;
+use crate::accounts::usage::CountedRequest;
 use crate::accounts::user::User;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
@@ -333,6 +334,10 @@ impl Users {
         {
             let refusal = if uses_sign_on { Refusal::NeedsFreshLogin(field) } else { Refusal::NeedsPassword(field) };
             return Err(refusal.into());
+        }
+        if is_own {
+            let kind = if password.is_some() { CountedRequest::Password } else { CountedRequest::Profile };
+            self.store.count_request(by.user(), kind).await?;
         }
 
         if let Some(password) = &password {

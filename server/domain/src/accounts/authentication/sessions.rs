@@ -25,6 +25,7 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::rights::DecidingPatch;
 use crate::accounts::session::{LOGOUT, SESSION_MS, Session, SessionKey};
 use crate::accounts::store::IndexedStore;
+use crate::accounts::usage::CountedRequest;
 use crate::accounts::user::User;
 use crate::audit::{AuditLog, LOGIN};
 use crate::clock::Clock;
@@ -111,6 +112,7 @@ impl Sessions {
         if !mark.contains(WITH_FACTOR) {
             self.check_needs_no_factor(user).await?;
         }
+        self.store.count_request(Some(&user.id), CountedRequest::Login).await?;
 
         let secret = self.store.fresh_secret();
         let mut session = Session::new(&user.id, &secret, self.clock.now(), from.address.to_string(), &from.agent);
@@ -298,6 +300,9 @@ impl Sessions {
     pub(crate) async fn revoke_all(&self, by: &Caller, user: &str) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         self.check_manages(by, user)?;
+        if by.user() == Some(user) {
+            self.store.count_request(by.user(), CountedRequest::LogoutEverywhere).await?;
+        }
 
         let kept = if by.user() == Some(user) { by.session() } else { None };
         // A leaf holds all of its sessions, and cannot write the user.

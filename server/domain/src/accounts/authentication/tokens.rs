@@ -21,6 +21,7 @@ use crate::accounts::rights::{self, Decisions, Restrictions};
 use crate::accounts::secret::Secret;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::token::{OWNER, TOKENS_A_USER_MAX, Token};
+use crate::accounts::usage::CountedRequest;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::defects::{Defects, planted};
@@ -165,6 +166,7 @@ impl Tokens {
         if let Some(grants) = &grants {
             grant::check_for_token(&Grants::new(), grants)?;
         }
+        self.store.count_request(by.user(), CountedRequest::Token).await?;
         let user = by.user().ok_or(Refusal::Unknown("user"))?.to_owned();
         let token = Token { user, created_at: self.clock.now(), ..new };
 
@@ -217,6 +219,7 @@ impl Tokens {
         let old_grants = old_grants.unwrap_or_default();
         let grants = grants.as_ref().unwrap_or(&old_grants);
         grant::check_for_token(&old_grants, grants)?;
+        self.store.count_request(by.user(), CountedRequest::Token).await?;
 
         let patch = grant::patch((!patch.is_empty()).then_some(patch.into()), &old_grants, grants);
         rights::write(&self.store, TOKENS, id, &stored, named.added_to(patch)).await?;

@@ -27,7 +27,9 @@ use super::ages::Ages;
 use super::retired::RetiredRecords;
 use crate::accounts::administration::invitations::INVITATION_LIFETIME_MAX;
 use crate::accounts::authentication::uses::TokenUses;
-use crate::accounts::collections::{INVITATIONS, SEALED, SESSIONS, SHARES, TOKENS, USES};
+use crate::accounts::collections::{
+    INVITATIONS, MISSED_DELETE_LIFETIME, MISSED_DELETES, SEALED, SESSIONS, SHARES, TOKENS, USES,
+};
 use crate::accounts::error::AccountError;
 use crate::accounts::session::SESSION_MS;
 use crate::accounts::token::Token;
@@ -66,10 +68,12 @@ enum Rule {
     EndedInvitation,
     /// Unchanged for longer than any invitation lasts.
     ExpiredInvitation,
+    /// The record has a time to live, but a leaf's engine deletes nothing.
+    MissedDeleteOnLeaf,
 }
 
 impl Rule {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::RevokedSession,
         Self::ExpiredSession,
         Self::RevokedToken,
@@ -79,6 +83,7 @@ impl Rule {
         Self::RevokedShare,
         Self::EndedInvitation,
         Self::ExpiredInvitation,
+        Self::MissedDeleteOnLeaf,
     ];
 
     fn collection(self) -> &'static str {
@@ -88,6 +93,7 @@ impl Rule {
             Self::Login | Self::AuditedEdit => AUDIT,
             Self::RevokedShare => SHARES,
             Self::EndedInvitation | Self::ExpiredInvitation => INVITATIONS,
+            Self::MissedDeleteOnLeaf => MISSED_DELETES,
         }
     }
 }
@@ -111,6 +117,7 @@ impl Lifetimes {
             Rule::ExpiredSession => grace.saturating_add(Duration::from_millis(SESSION_MS.unsigned_abs())),
             Rule::UnusedToken | Rule::AuditedEdit => retention,
             Rule::Login => self.login_history.unwrap_or(retention),
+            Rule::MissedDeleteOnLeaf => MISSED_DELETE_LIFETIME,
         }
     }
 
@@ -192,7 +199,7 @@ impl Expiry {
     }
 
     /// Applies each rule to the records that have become old enough since the last round.
-    pub(super) async fn expire(&mut self) -> Result<(), AccountError> {
+    pub(super) async fn expire(&mut self, is_leaf: bool) -> Result<(), AccountError> {
         let completeness = self.store.handle().completeness(Scope::Global).await?;
         if !completeness.has_met_cluster() {
             return Ok(());
@@ -201,6 +208,9 @@ impl Expiry {
         for rule in Rule::ALL {
             let end = self.ages.older_than(self.lifetimes.min_age(rule));
             if self.cursors[rule as usize] >= end {
+                continue;
+            }
+            if rule == Rule::MissedDeleteOnLeaf && !is_leaf {
                 continue;
             }
             // Another server may hold a later use of the token.
@@ -262,7 +272,7 @@ impl Expiry {
         let is_revoked = time(&value, "revoked_at").is_some();
 
         let edit = match rule {
-            Rule::ExpiredSession | Rule::ExpiredInvitation => Edit::Delete,
+            Rule::ExpiredSession | Rule::ExpiredInvitation | Rule::MissedDeleteOnLeaf => Edit::Delete,
             Rule::RevokedSession | Rule::RevokedShare | Rule::EndedInvitation if is_revoked => Edit::Delete,
             Rule::AuditedEdit if flag(&value, EXPIRES) => Edit::Delete,
             Rule::Login if text(&value, "event") == LOGIN => Edit::Delete,
@@ -315,7 +325,7 @@ mod tests {
 
     const DAY: Duration = GRACE_MAX;
 
-    fn lifetimes(history: Duration, login_history: Option<Duration>) -> [Duration; 9] {
+    fn lifetimes(history: Duration, login_history: Option<Duration>) -> [Duration; 10] {
         let lifetimes = Lifetimes { retention: Retention::new(history), login_history };
         Rule::ALL.map(|rule| lifetimes.min_age(rule))
     }
@@ -325,7 +335,7 @@ mod tests {
         let session = Duration::from_millis(SESSION_MS.unsigned_abs());
         assert_eq!(
             lifetimes(30 * DAY, None),
-            [DAY, DAY + session, DAY, 30 * DAY, 30 * DAY, 30 * DAY, DAY, DAY, 91 * DAY]
+            [DAY, DAY + session, DAY, 30 * DAY, 30 * DAY, 30 * DAY, DAY, DAY, 91 * DAY, DAY]
         );
         assert_eq!(
             lifetimes(DAY / 2, Some(7 * DAY))[..6],
@@ -335,6 +345,6 @@ mod tests {
 
     #[test]
     fn an_unlimited_retention_keeps_everything() {
-        assert_eq!(lifetimes(Duration::MAX, None), [Duration::MAX; 9]);
+        assert_eq!(lifetimes(Duration::MAX, None)[..9], [Duration::MAX; 9]);
     }
 }

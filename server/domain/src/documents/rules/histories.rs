@@ -11,6 +11,9 @@ use knot_engine::transfer::{Scan, StoredDocument};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use tokio::time::Instant;
 
+use crate::accounts::Quota;
+use crate::accounts::quota::RECORD_BYTES;
+
 /// Documents per call into the driver.
 const PAGE: usize = 512;
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -23,6 +26,13 @@ pub(super) struct Histories {
     bytes: u64,
     unmeasured: BTreeSet<DocumentId>,
     recounted_at: Option<Instant>,
+}
+
+/// What an area stores besides its present values.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HistorySize {
+    change_bytes: u64,
+    deleted_documents: u64,
 }
 
 /// The size of a log whose untrimmed changes are `start..end`.
@@ -40,21 +50,42 @@ struct Measurement {
     first_unread: u32,
 }
 
+impl HistorySize {
+    /// What counts against a quota. Without a limit on bytes, the size of a document does not matter.
+    pub(super) const fn bytes_under(self, quota: &Quota) -> u64 {
+        if quota.bytes.is_some() { self.change_bytes } else { self.deleted_documents * RECORD_BYTES }
+    }
+}
+
 impl Histories {
     pub(super) fn on_changed(&mut self, ids: impl IntoIterator<Item = DocumentId>) {
         self.unmeasured.extend(ids);
     }
 
-    /// The bytes of all changes. A result up to `limit` may include some that are gone.
-    pub(super) async fn bytes(&mut self, handle: &Handle, limit: u64) -> Result<u64, Stopped> {
+    /// Measures an area with this many live documents. Unless the result `is_too_large`, it may include changes that
+    /// are gone.
+    pub(super) async fn size(
+        &mut self,
+        handle: &Handle,
+        live_documents: u64,
+        is_too_large: impl Fn(HistorySize) -> bool,
+    ) -> Result<HistorySize, Stopped> {
         self.measure(handle).await?;
 
-        if self.bytes > limit && self.recounted_at.is_none_or(|at| at.elapsed() >= RECOUNT_INTERVAL) {
+        let may_recount = self.recounted_at.is_none_or(|at| at.elapsed() >= RECOUNT_INTERVAL);
+        if may_recount && is_too_large(self.measured(live_documents)) {
             self.unmeasured.extend(self.logs.keys().cloned());
             self.measure(handle).await?;
             self.recounted_at = Some(Instant::now());
         }
-        Ok(self.bytes)
+        Ok(self.measured(live_documents))
+    }
+
+    fn measured(&self, live_documents: u64) -> HistorySize {
+        HistorySize {
+            change_bytes: self.bytes,
+            deleted_documents: (self.logs.len() as u64).saturating_sub(live_documents),
+        }
     }
 
     async fn measure(&mut self, handle: &Handle) -> Result<(), Stopped> {

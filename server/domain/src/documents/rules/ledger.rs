@@ -16,7 +16,7 @@ use knot_node::handle::{BusyWait, Handle, ServerEngine, Stopped};
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
 
-use super::histories::Histories;
+use super::histories::{Histories, HistorySize};
 use crate::accounts::quota::matches_collection;
 use crate::accounts::{AccountError, Area, OWN_COLLECTIONS};
 
@@ -72,7 +72,7 @@ pub(super) struct Tally {
     is_listed: bool,
     /// The documents whose sizes must be read before the count is current.
     unmeasured: BTreeSet<DocumentId>,
-    /// `None` until a quota that limits the history asks for it.
+    /// `None` until the history is first measured.
     histories: Option<Histories>,
 }
 
@@ -105,13 +105,19 @@ impl Ledger {
         Ok(tally)
     }
 
-    /// The size of a locked area's history; see [`Histories::bytes`].
-    pub(super) async fn history_bytes(&self, area: &Area, tally: &mut Tally, limit: u64) -> Result<u64, Stopped> {
+    /// The size of a locked area's history; see [`Histories::size`].
+    pub(super) async fn history_size(
+        &self,
+        area: &Area,
+        tally: &mut Tally,
+        is_too_large: impl Fn(HistorySize) -> bool,
+    ) -> Result<HistorySize, Stopped> {
         if tally.histories.is_none() {
             let all = self.list_with_deleted(area).await?;
             tally.histories.insert(Histories::default()).on_changed(all);
         }
-        tally.histories.get_or_insert_default().bytes(&self.handle, limit).await
+        let live_documents = tally.used().documents;
+        tally.histories.get_or_insert_default().size(&self.handle, live_documents, is_too_large).await
     }
 
     /// Only the change stream names deleted documents.

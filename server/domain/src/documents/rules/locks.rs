@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use knot_engine::documents::DocumentId;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
+use super::histories::HistorySize;
 use super::ledger::{Ledger, Tally, Used};
 use super::{DocumentRules, RuleError};
 use crate::accounts::{AccountError, Area, Quota};
@@ -23,8 +24,9 @@ const SWEEP_LOCKS_MIN: usize = 1_024;
 pub(crate) struct WriteGuard {
     /// The use of each locked area, including the writes that this guard has counted.
     used: BTreeMap<Area, Used>,
-    /// The size of the history of each locked area that has a limit on it.
-    history_bytes: BTreeMap<Area, u64>,
+    histories: BTreeMap<Area, HistorySize>,
+    /// What the writer's other requests add to each history.
+    record_bytes: u64,
     areas: Vec<OwnedMutexGuard<Tally>>,
     documents: Vec<OwnedMutexGuard<()>>,
 }
@@ -62,10 +64,7 @@ impl WriteGuard {
 
         // Every write adds to the history. A delete must work nevertheless, because it leads to a purge.
         let is_delete = growth.documents < 0;
-        match quota.history_bytes() {
-            Some(limit) if self.history_bytes[area] > limit && !is_delete => Err(RuleError::History { limit }),
-            Some(_) | None => Ok(()),
-        }
+        if is_delete { Ok(()) } else { check_history(quota, self.histories[area], self.record_bytes) }
     }
 
     /// Counts a write for the later checks of this guard.
@@ -85,20 +84,20 @@ impl WriteGuard {
         ledger: &Ledger,
         locks: &DocumentLocks,
         documents: &[DocumentRules],
+        record_bytes: u64,
     ) -> Result<Self, AccountError> {
-        let mut history_limits: BTreeMap<&Area, BTreeSet<u64>> = BTreeMap::new();
+        let mut areas: BTreeMap<&Area, BTreeSet<&Quota>> = BTreeMap::new();
         for (area, quota) in documents.iter().flat_map(|rules| &rules.quotas) {
-            history_limits.entry(area).or_default().extend(quota.history_bytes());
+            areas.entry(area).or_default().insert(quota);
         }
         let ids: BTreeSet<&DocumentId> =
             documents.iter().filter(|rules| !rules.is_empty()).map(|rules| &rules.id).collect();
 
-        let mut guard = Self::default();
-        for (area, limits) in history_limits {
+        let mut guard = Self { record_bytes, ..Self::default() };
+        for (area, quotas) in areas {
             let mut tally = ledger.lock(area).await?;
-            if let Some(lowest) = limits.first() {
-                guard.history_bytes.insert(area.clone(), ledger.history_bytes(area, &mut tally, *lowest).await?);
-            }
+            let is_too_large = |size| quotas.iter().any(|quota| check_history(quota, size, record_bytes).is_err());
+            guard.histories.insert(area.clone(), ledger.history_size(area, &mut tally, is_too_large).await?);
             guard.used.insert(area.clone(), tally.used());
             guard.areas.push(tally);
         }
@@ -135,6 +134,13 @@ impl DocumentLocks {
             table.sweep_at = (2 * table.locks.len()).max(SWEEP_LOCKS_MIN);
         }
         table.locks.entry(id.clone()).or_default().clone()
+    }
+}
+
+fn check_history(quota: &Quota, size: HistorySize, record_bytes: u64) -> Result<(), RuleError> {
+    match quota.history_bytes() {
+        Some(limit) if size.bytes_under(quota) + record_bytes > limit => Err(RuleError::History { limit }),
+        Some(_) | None => Ok(()),
     }
 }
 

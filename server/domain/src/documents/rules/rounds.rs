@@ -147,7 +147,7 @@ impl Rounds<'_, '_> {
         for id in ids {
             rules.push(self.writer.rules.for_document(self.by, id).await?);
         }
-        let guard = self.writer.rules.lock(&rules).await?;
+        let guard = self.writer.rules.lock(self.by, &rules).await?;
         Ok((rules, guard))
     }
 

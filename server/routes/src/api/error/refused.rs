@@ -45,6 +45,7 @@ pub(super) fn describe(error: &Refusal) -> ErrorParts {
         Refusal::SignUpClosed(_) => (StatusCode::FORBIDDEN, "ask an administrator for an invitation".into()),
         Refusal::InvitationOver => (StatusCode::FORBIDDEN, "it may be used, revoked or expired; ask for a new one".into()),
         Refusal::TooManySignUps { wait_s } => (StatusCode::TOO_MANY_REQUESTS, format!("try again in {wait_s} s, or ask for an invitation").into()),
+        Refusal::TooManyRecords { wait_s } => (StatusCode::TOO_MANY_REQUESTS, format!("try again in {wait_s} s, or ask an administrator for a larger quota").into()),
         Refusal::NeedsCode(_) => (StatusCode::UNAUTHORIZED, "add the code of your authenticator app, or a recovery code".into()),
         Refusal::WrongCode => (StatusCode::UNAUTHORIZED, "wait for the app's next code, and check the clock of its device".into()),
         Refusal::NeedsEnrolment => (StatusCode::UNAUTHORIZED, "set one up on the page /second-factor, or with `knot factor enable NAME`".into()),

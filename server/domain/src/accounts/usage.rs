@@ -1,0 +1,96 @@
+//! Counts the records that a user with a quota makes the cluster store, apart from documents.
+//!
+//! Such a record outlives its use: a revoked token leaves a tombstone and audit entries. So the count is of requests,
+//! not of live records. Each request adds one change to the document `knot.usage/{user}`, and the count is the number
+//! of its stored changes. Trimming lowers it after the retention, when the records go too.
+//!
+//! Beyond the limit, a user's requests are slowed down and not refused for good, so that the user can still log in and
+//! delete documents. Revocations are not counted, because each needs something that was.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use knot_engine::documents::{DocumentId, Edit, Scope, Ttl};
+use knot_engine::{EditOptions, EditRequest};
+use knot_node::handle::{CausalContext, Handle, Stopped};
+use tokio::time::Instant;
+
+use super::collections::USAGE;
+use super::error::AccountError;
+use super::quota::RECORD_BYTES;
+use super::refusal::Refusal;
+
+/// A trim keeps a document's latest versions, so only its expiry brings the count back to zero.
+const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3_600);
+/// Beyond the limit, each server accepts one request of a kind in this time.
+const THROTTLED_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The kinds of counted requests. Each is throttled by itself, so that a stolen token cannot keep its user from logging
+/// in or from changing the password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CountedRequest {
+    MissedDelete,
+    Share,
+    Token,
+    Login,
+    LogoutEverywhere,
+    Profile,
+    Password,
+}
+
+/// Reads and raises the counts of all users.
+#[derive(Debug)]
+pub(super) struct RecordUsage {
+    handle: Handle,
+    /// When the next request is allowed, for the users beyond their limit that have made one in the last interval.
+    throttled_until: Mutex<BTreeMap<(String, CountedRequest), Instant>>,
+}
+
+impl RecordUsage {
+    pub(super) fn new(handle: Handle) -> Self {
+        Self { handle, throttled_until: Mutex::default() }
+    }
+
+    /// What the user's counted requests add to the history of a quota.
+    pub(super) async fn bytes(&self, user: &str) -> Result<u64, Stopped> {
+        let Ok(id) = DocumentId::new(Scope::Global, USAGE, user) else { return Ok(0) };
+        let stored_changes = self.handle.query(move |engine, _| match engine.summary(&id) {
+            Some(summary) if !summary.deleted => summary.changes.saturating_sub(engine.history_start(&id)),
+            Some(_) | None => 0,
+        });
+        Ok(u64::from(stored_changes.await?) * RECORD_BYTES)
+    }
+
+    /// Counts a request, unless the user is beyond `bytes_max` and has just made one of this kind.
+    pub(super) async fn count(&self, user: &str, kind: CountedRequest, bytes_max: u64) -> Result<(), AccountError> {
+        if self.bytes(user).await? > bytes_max {
+            self.throttle(user, kind)?;
+        }
+
+        let Ok(id) = DocumentId::new(Scope::Global, USAGE, user) else { return Ok(()) };
+        let request = EditRequest::new(id, Edit::Increment { pointer: "/requests".to_owned(), by: 1 });
+        let mut options = EditOptions::default();
+        options.recreates = true;
+        options.ttl = Ttl::For(LIFETIME);
+
+        // A damaged count must not lock its user out. A full disk refuses the request's own writes too.
+        if let Err(error) = CausalContext::untracked(self.handle.edit_with(request, options)).await? {
+            tracing::debug!(%error, user, "cannot count a request");
+        }
+        Ok(())
+    }
+
+    fn throttle(&self, user: &str, kind: CountedRequest) -> Result<(), Refusal> {
+        let now = Instant::now();
+        let key = (user.to_owned(), kind);
+        let mut throttled_until = self.throttled_until.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(until) = throttled_until.get(&key).filter(|until| **until > now) {
+            return Err(Refusal::TooManyRecords { wait_s: (*until - now).as_secs() + 1 });
+        }
+
+        throttled_until.retain(|_, until| *until > now);
+        throttled_until.insert(key, now + THROTTLED_INTERVAL);
+        Ok(())
+    }
+}

@@ -1,0 +1,145 @@
+//! What a user makes the cluster store besides documents counts against their quota, and expires.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use knot_domain::accounts::Caller;
+use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope, Ttl};
+use knot_engine::{EditError, EditOptions, EditRequest};
+use serde_json::json;
+use steps::grants::{User, add_grant, ann_with, grant, put, try_share};
+use steps::leaves::fixture::path;
+use support::accounts::try_log_in;
+use support::{Client, Reply};
+
+use super::clock::Clock;
+use super::server::{Server, settings, standalone};
+
+const MISSED_DELETES: &str = "knot.missed-deletes";
+/// So many fill the smallest history, of 10 MB.
+const RECORDS_MAX: u64 = 10_000;
+const RECORD_BYTES: u64 = 1_000;
+const HOUR: Duration = Duration::from_secs(3_600);
+
+type Request<'a> = (&'a str, &'a dyn Fn() -> Reply);
+
+#[test]
+fn each_request_that_stores_a_record_counts_and_is_throttled_at_the_limit() {
+    let clock = Clock::new();
+    let server = standalone(&clock);
+    let admin = server.client();
+    let mut own = grant("", 5, 1_000);
+    own["share"] = true.into();
+    let ann = ann_with(&admin, &own);
+    User::new(&admin, "bob", &[], &[]);
+    put(&ann.client, "kept").expect(201);
+
+    let anonymous = admin.with_token(None);
+    let user = format!("/api/users/{}", ann.id);
+    let requests: [Request<'_>; 5] = [
+        ("share", &|| try_share(&ann.client, ("user", "bob"), "read", "")),
+        ("token", &|| ann.client.post("/api/tokens", &json!({"name": "program"}))),
+        ("login", &|| try_log_in(&anonymous, "ann")),
+        ("logout", &|| ann.client.delete(&format!("{user}/sessions"))),
+        ("profile", &|| ann.client.put(&user, &json!({"timezone": "Europe/London"}))),
+    ];
+    for (name, request) in requests {
+        let before = history_bytes(&ann.client);
+        assert!(request().status < 300, "{name}");
+        assert_eq!(history_bytes(&ann.client), before + RECORD_BYTES, "{name}");
+    }
+
+    fill_usage(&clock, &server, &ann);
+    for (name, request) in requests {
+        assert!(request().status < 300, "{name}");
+        request().expect_error(429, "history of your quota");
+    }
+    clock.advance(Duration::from_secs(61));
+    try_log_in(&anonymous, "ann").expect(200);
+
+    assert_eq!(put(&ann.client, "new").expect(409).json()["quota"], "history");
+    ann.client.delete(&path("todos/kept")).expect(200);
+}
+
+#[test]
+fn missed_deletes_count_and_are_no_longer_stored_at_the_limit() {
+    let clock = Clock::new();
+    let server = standalone(&clock);
+    let admin = server.client();
+    let ann = ann_with(&admin, &grant("", 5, 1_000));
+    put(&ann.client, "kept").expect(201);
+    let delete = |key: &str, attempt: &str| {
+        ann.client.request("DELETE", &path(&format!("todos/{key}")), &[("idempotency-key", attempt)], None)
+    };
+
+    let before = history_bytes(&ann.client);
+    for attempt in ["first", "first", "second"] {
+        delete("absent", attempt).expect(404);
+    }
+    assert_eq!(history_bytes(&ann.client), before + 2 * RECORD_BYTES);
+
+    fill_usage(&clock, &server, &ann);
+    for attempt in ["third", "fourth", "fifth"] {
+        delete("absent", attempt).expect(404);
+    }
+    assert_eq!(support::cluster::documents(&admin, MISSED_DELETES).len(), 3);
+    delete("kept", "sixth").expect(200);
+}
+
+#[test]
+fn deleted_documents_count_under_a_quota_without_bytes() {
+    let clock = Clock::new();
+    let server = standalone(&clock);
+    let ann = User::new(&server.client(), "ann", &[], &[]);
+    let few = json!({"collection": "todos", "prefix": "", "access": "write", "max_documents": 2});
+    add_grant(&server.client(), &ann, &few).expect(200);
+
+    for key in ["a", "b", "c"] {
+        put(&ann.client, key).expect(201);
+        ann.client.delete(&path(&format!("todos/{key}"))).expect(200);
+    }
+    put(&ann.client, "a").expect(201);
+    let quota = ann.client.get("/api/quotas").json()["data"][0].take();
+    assert_eq!([&quota["history_bytes"], &quota["max_history_bytes"]], [2 * RECORD_BYTES, RECORDS_MAX * RECORD_BYTES]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leaf_forgets_a_missed_delete_after_a_day() {
+    // The leaf's server never answers, so the clock may jump.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let origin = format!("[server.origin]\nserver = 'http://{}'\ntoken = 'none'", silent.local_addr().unwrap());
+    let leaf = Server::start(settings("laptop", &origin)).await;
+    let id = DocumentId::new(Scope::Global, "notes", "absent").unwrap();
+    let key = Some(IdempotencyKey::new(b"first"));
+    let documents = leaf.running.accounts.documents();
+    let missed = documents.edit_with_ttl(&Caller::machine(), EditRequest::new(id, Edit::Delete), key, Ttl::Keep).await;
+    assert_eq!(missed.unwrap(), Err(EditError::NotFound));
+
+    for (hours, records) in [(0, 1), (23, 1), (2, 0)] {
+        tokio::time::advance(hours * HOUR).await;
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        let list =
+            leaf.running.handle.query(|engine, _| engine.list(&Scope::Global, MISSED_DELETES, "", None, 9).len());
+        assert_eq!(list.await.unwrap(), records);
+    }
+}
+
+fn history_bytes(client: &Client) -> u64 {
+    client.get("/api/quotas").expect(200).json()["data"][0]["history_bytes"].as_u64().unwrap()
+}
+
+/// Counts as many requests as the limit allows, without making them.
+fn fill_usage(clock: &Clock, server: &Server, user: &User) {
+    const AT_ONCE: u64 = 100;
+
+    let handle = server.running.handle.clone();
+    let usage = DocumentId::new(Scope::Global, "knot.usage", &user.id).unwrap();
+    let count = EditRequest::new(usage, Edit::Increment { pointer: "/requests".to_owned(), by: 1 });
+    clock.run(async move {
+        for _ in 0..RECORDS_MAX / AT_ONCE {
+            let edits = (0..AT_ONCE).map(|_| handle.edit_with(count.clone(), EditOptions::default()));
+            assert!(join_all(edits).await.into_iter().all(|edited| edited.unwrap().is_ok()));
+        }
+    });
+}

@@ -360,6 +360,9 @@ impl<D: Document> Documents<D> {
 
     /// Call after the last step. Evicts other documents if this one has grown.
     pub(crate) fn settle(&mut self, store: &Store, key: &DocKey) {
+        if let Some(open) = self.cache.get_mut(key) {
+            open.leave_backlog_on_disk(store, key);
+        }
         planted!(store.faults(), EvictsPending, return self.cache.settle(key, |_| false));
         self.cache.settle(key, |batch| store.is_pending(batch));
     }
@@ -370,11 +373,6 @@ impl<D: Document> Documents<D> {
         if matches!(open.state(), ContentState::Absent) {
             // The next load waits for all pending writes, and reads these changes from storage.
             open.unapplied.clear();
-        } else if !open.awaits_rows()
-            && !open.unapplied.is_empty()
-            && let Some(record) = store.index().record(key)
-        {
-            open.leave_backlog_on_disk(record.changes as usize);
         }
         planted!(store.faults(), PersistWakesNobody, return false);
         open.is_awaited()

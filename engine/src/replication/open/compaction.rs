@@ -283,7 +283,8 @@ impl<D: Document> Documents<D> {
         let page_work = page_bytes() / BYTES_PER_OP;
         let needs_checkpoint = !is_cut_near && log.work_from(content_start) >= page_work;
 
-        let work_max = log.work().total + page_work.max(1);
+        // The search for a cut passes every change, so in a log of very many it is repeated less often.
+        let work_max = log.work().total + page_work.max(log.changes_after_cut());
         self.postpone_compaction(key);
         let open = self.cache.get_mut(&key)?;
         open.work_max = open.work_max.min(work_max);

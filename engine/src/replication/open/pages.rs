@@ -132,9 +132,14 @@ impl Paging {
 
 impl<D: Document> OpenDocument<D> {
     /// Frees the unapplied changes that are durable, if all of them exceed a page.
-    pub(super) fn leave_backlog_on_disk(&mut self, durable_changes: usize) {
+    pub(super) fn leave_backlog_on_disk(&mut self, store: &Store, key: &DocKey) {
         let Some(&(first, _)) = self.unapplied.first() else { return };
-        if first >= durable_changes || self.unapplied_bytes() <= page_bytes() {
+        let has_content = self.is_ready() || self.is_in_job();
+        if !has_content || self.unapplied_bytes() <= page_bytes() {
+            return;
+        }
+        let durable_changes = store.index().record(key).map_or(0, |record| record.changes as usize);
+        if first >= durable_changes {
             return;
         }
 

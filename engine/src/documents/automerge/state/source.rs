@@ -28,8 +28,8 @@ use crate::identity::ChangeHash;
 use crate::knob;
 use crate::marks::upkeep;
 
-/// A state is pruned once it has `ops` operations, plus `ops_per_value` for each value that it shows. A text counts
-/// as one more of each for every [`BYTES_PER_OP`].
+/// A state is pruned once it has gained `ops` operations, plus `ops_per_value` for each value of the document. A text
+/// counts as one more of each for every [`BYTES_PER_OP`].
 #[derive(Clone, Copy, Debug)]
 struct PruningThreshold {
     ops: u32,
@@ -311,8 +311,11 @@ impl Source {
     pub(super) fn is_pruning_due(&self, state: &DocumentState) -> bool {
         let PruningThreshold { ops, ops_per_value, growth } = self.threshold;
         let shown = state.size_max();
-        let ops_max = ops as usize + ops_per_value as usize * (shown.nodes + shown.bytes / BYTES_PER_OP);
-        ops_of(state) > ops_max.max(growth as usize * self.pruned_ops)
+
+        // The values of each concurrent branch count as shown, but the document has only those of one.
+        let values = (shown.nodes + shown.bytes / BYTES_PER_OP) / state.history.heads().len().max(1);
+        let new_ops_max = ops as usize + ops_per_value as usize * values;
+        ops_of(state) > (self.pruned_ops + new_ops_max).max(growth as usize * self.pruned_ops)
     }
 
     /// Drops the values that no change can name whose parents are `awaited`, or are applied later. After `None`, the

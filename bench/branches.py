@@ -60,6 +60,14 @@ def are_in_sync(servers: list[Server]) -> bool:
     return len({json.dumps([scope["root"] for scope in status["scopes"]]) for status in statuses}) == 1
 
 
+def is_ready(server: Server) -> bool:
+    try:
+        server.connect().ask("GET", "/readyz")
+    except RuntimeError:
+        return False
+    return True
+
+
 def diverge(stack: contextlib.ExitStack, binary: str, rewrites: list[int]) -> list[Server]:
     """Returns stopped servers, each with a branch of its number of rewrites."""
     servers = start_knot(stack, binary, len(rewrites))
@@ -100,7 +108,7 @@ def merge(binary: str, rewrites: list[int], restart_after_s: float | None) -> No
             servers[0].process.wait()
             servers[0] = start_again(stack, binary, servers[0])
 
-        slowest_s = 0.0
+        slowest_s, unready = 0.0, 0
         with ThreadPoolExecutor() as pool:
             merged = pool.submit(read_merged, servers)
             knot = servers[0].connect()
@@ -108,13 +116,14 @@ def merge(binary: str, rewrites: list[int], restart_after_s: float | None) -> No
                 begun = time.monotonic()
                 knot.ask("PUT", OTHER, {"n": begun})
                 slowest_s = max(slowest_s, time.monotonic() - begun)
+                unready += sum(not is_ready(server) for server in servers)
                 time.sleep(0.5)
             merged.result()
 
         peak = max(peak, *map(peak_mb, servers))
         seconds += sum(map(processor_s, servers))
         branches = " + ".join(f"{count:,}" for count in rewrites)
-        print(f"| {branches} | {seconds:.1f} | {peak:.0f} | {slowest_s * 1e3:.0f} |", flush=True)
+        print(f"| {branches} | {seconds:.1f} | {peak:.0f} | {slowest_s * 1e3:.0f} | {unready} |", flush=True)
 
 
 def main() -> None:
@@ -126,8 +135,8 @@ def main() -> None:
     parser.add_argument("rewrites", type=int, nargs="+", help="the length of the branches, for one row each")
     options = parser.parse_args()
 
-    print("| Rewrites | Processor time of all servers, s | Highest peak of memory, MB | Slowest other write, ms |")
-    print("|---|--:|--:|--:|")
+    print("| Rewrites | Processor time, s | Highest peak of memory, MB | Slowest other write, ms | Failed probes |")
+    print("|---|--:|--:|--:|--:|")
     for count in options.rewrites:
         others = [1 if options.late else count] * (options.sides - 1)
         merge(options.knot, [count, *others], options.restart)

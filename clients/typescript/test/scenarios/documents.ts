@@ -135,7 +135,12 @@ export const documents: Scenarios = {
     await knot.login(rig.name, PASSWORD);
     equal((await fails("unprocessable", () => own.put("b", {}))).body?.field, "/n");
     equal((await fails("conflict", () => own.put("b", { n: 1 }))).body?.quota, "documents");
-    equal(await knot.quotas(), [{ collection: rig.name, prefix: "", documents: 1, bytes: 3, maxDocuments: 1 }]);
+    const quotas = await knot.quotas();
+    // The user's logins count as history, and a server may not have heard of the last one yet.
+    const historyBytes = quotas[0]?.historyBytes;
+    equal(typeof historyBytes, "number");
+    const limits = { maxDocuments: 1, maxHistoryBytes: 10_000_000 };
+    equal(quotas, [{ collection: rig.name, prefix: "", documents: 1, bytes: 3, historyBytes, ...limits }]);
     await all.setSchema(null);
     equal(await all.schema(), undefined);
   },

@@ -578,7 +578,7 @@ impl Uplink {
         Ok((ended, backoff))
     }
 
-    /// Removes the cluster's data. This is idempotent, so that the next attempt completes it after a crash.
+    /// Removes the cluster's data. Each later attempt repeats this, for a crash or a write may have overlapped it.
     async fn sign_out(&self, why: Problem) -> Result<(), AccountError> {
         let token = self.origin.token.digest();
         self.store

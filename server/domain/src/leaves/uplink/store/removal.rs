@@ -106,7 +106,11 @@ impl Removal {
 
         if let Some(reason) = reason {
             self.refused.refuse_unplaced(|id| is_lost(id).then_some(reason)).await?;
-            self.state.save(|saved| saved.held = kept).await?;
+
+            // A write that was admitted before the removal can be stored after it. If the leaf has lost everything,
+            // no sync finds that write, so the configured collections stay held, and the next call lists it.
+            let still_held = if kept.patterns().is_empty() { held.intersection(self.state.configured()) } else { kept };
+            self.state.save(|saved| saved.held = still_held).await?;
         }
         Ok(self.monitor.count_waiting().await?)
     }

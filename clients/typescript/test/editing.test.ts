@@ -287,6 +287,34 @@ check("a draft shows the changes of others, and saves only its own", async ({ do
   assert.deepEqual(await page.evaluate(() => mirror.conflicts("a").map(({ pointer }) => pointer)), ["/title"]);
 });
 
+check("the removal of an element that is gone clashes only if others may have edited it", async ({ docs, device }) => {
+  await docs.put("a", { tags: ["x", "y"], counts: [1, 2] });
+  const page = await device.open(ann);
+  await synced(page);
+  const base = await page.evaluateHandle(() => mirror.version("a"));
+  await docs.patch("a", [
+    { op: "remove", path: "/tags/0" },
+    { op: "add", path: "/tags/0", value: "z" },
+  ]);
+  await docs.increment("a", "/counts/0", 4);
+  await shows(page, "counts", [5, 2]);
+
+  // The pending write leaves no room for a branch on the old version.
+  device.disconnect();
+  const outcomes = await page.evaluate(async (base) => {
+    await mirror.merge("a", { n: 1 });
+    const remove = (path: string) =>
+      mirror.patch("a", [{ op: "remove", path }], { base }).then(
+        () => "ok",
+        (error: unknown) => (error as KnotError).kind,
+      );
+    return [await remove("/tags/0"), await remove("/counts/0")];
+  }, base);
+  assert.deepEqual(outcomes, ["ok", "precondition-failed"]);
+  await device.connect();
+  assert.deepEqual(await synced(page), { a: { tags: ["z", "y"], counts: [5, 2], n: 1 } });
+});
+
 check("a clash in one array of a draft overwrites nothing else", async ({ docs, device }) => {
   const [x, y, z] = [{ id: "x" }, { id: "y" }, { id: "z" }];
   await docs.put("a", { owner: "nobody", items: [x, y, z] });

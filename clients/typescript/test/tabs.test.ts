@@ -252,7 +252,8 @@ function writeAndReload(round: number, delayMs: number): void {
 
 /**
  * The checker knows only what each page showed and what its user meant. Each tab owns a field, and removes an element by
- * the index at which its page showed it.
+ * the index at which its page showed it. The elements are strings, because the mirror may refuse the removal of a number
+ * that looks incremented.
  */
 async function checkUnawaitedWrites(seed: string, collection: string, profiles: Profile[]): Promise<void> {
   const pick = picker(seed);
@@ -261,7 +262,7 @@ async function checkUnawaitedWrites(seed: string, collection: string, profiles: 
   const tabs: Tab[] = [];
   for (const profile of [...profiles, ...profiles]) tabs.push(await profile.openTab(ann));
 
-  const meant = { elements: new Set<number>(), sum: 0, fields: {} as Doc };
+  const meant = { elements: new Set<string>(), sum: 0, fields: {} as Doc };
   for (let step = 1; step <= 80; step++) {
     const tab = pick(...tabs);
     const name = `tab${tabs.indexOf(tab)}`;
@@ -270,7 +271,7 @@ async function checkUnawaitedWrites(seed: string, collection: string, profiles: 
     const kinds = Array.from({ length: pick(1, 2, 4) }, () => pick("insert", "insert", "remove", "count", "put"));
     const removed = await tab.page.evaluate(burst, { name, step, kinds });
     for (const [offset, kind] of kinds.entries()) {
-      if (kind === "insert") meant.elements.add(10 * step + offset);
+      if (kind === "insert") meant.elements.add(`${step}.${offset}`);
       if (kind === "count") meant.sum += step;
       if (kind === "put") meant.fields[name] = step;
     }
@@ -290,20 +291,20 @@ async function checkUnawaitedWrites(seed: string, collection: string, profiles: 
   for (const { page } of tabs) await page.evaluate(untilSynced);
   await servers.revive([0, 1, 2]);
   const { list, ...rest } = (await docs.get("a"))?.value ?? {};
-  assert.deepEqual((list as number[]).toSorted(), [...meant.elements].sort());
+  assert.deepEqual((list as string[]).toSorted(), [...meant.elements].sort());
   assert.deepEqual(rest, { ...meant.fields, sum: meant.sum });
   for (const { page } of tabs) assert.deepEqual(await page.evaluate(() => mirror.unsent()), []);
 }
 
 /** Runs in the page. Makes several writes in one turn of the event loop, and returns the elements that they remove. */
-function burst({ name, step, kinds }: { name: string; step: number; kinds: string[] }): number[] {
+function burst({ name, step, kinds }: { name: string; step: number; kinds: string[] }): string[] {
   const writes = (globalThis.writes ??= []);
   const removed = [];
   for (const [offset, kind] of kinds.entries()) {
-    const list = mirror.get("a")?.list as number[];
+    const list = mirror.get("a")?.list as string[];
     const index = step % Math.max(list.length, 1);
     if (kind === "insert")
-      writes.push(mirror.patch("a", [{ op: "add", path: `/list/${index}`, value: 10 * step + offset }]));
+      writes.push(mirror.patch("a", [{ op: "add", path: `/list/${index}`, value: `${step}.${offset}` }]));
     if (kind === "count") writes.push(mirror.increment("a", "/sum", step));
     if (kind === "put") writes.push(mirror.put("a", { ...mirror.get("a"), [name]: step }));
     if (kind === "remove" && list.length > 0) {

@@ -142,7 +142,9 @@ class Merger {
 
     // Without an identifier, a changed object may be another item, so its fields must not mix with the edited ones.
     if (isEqual(myValue, theirValue)) return myValue;
-    // For the same reason, a removal never wins: what stands there now may be a new element.
+    // Whether the others have replaced the element, or removed it and inserted another, the server keeps their value.
+    if (myValue === undefined && !mayBeEditOf(base, theirValue)) return theirValue;
+    // A removal never wins: what stands there now may be a new element.
     return this.#clash(myValue === undefined ? theirValue : myValue);
   }
 
@@ -150,6 +152,12 @@ class Merger {
     this.hasClashed ||= !this.rules.overwrites;
     return mine;
   }
+}
+
+/** Whether writes inside a value can turn it into the later one. For a number, those are increments. */
+function mayBeEditOf(value: unknown, later: unknown): boolean {
+  const isNumber = (each: unknown) => typeof each === "number" || typeof each === "bigint";
+  return [isObject, Array.isArray, isNumber].some((isOfKind) => isOfKind(value) && isOfKind(later));
 }
 
 function isMovedAndChanged(index: number, mover: Alignment, other: Alignment): boolean {

@@ -17,6 +17,7 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLockReadGuard};
 
+use knot_engine::EditError;
 use knot_node::handle::Stopped;
 
 use super::caller::Caller;
@@ -28,6 +29,9 @@ use super::refusal::Refusal;
 use super::secret::Secret;
 use super::usage::{CountedRequest, RecordUsage};
 use crate::records::store::{RecordStore, WriteLock};
+
+/// How often an operation starts over because a peer has changed its record.
+const ATTEMPTS_MAX: usize = 8;
 
 /// Adds the directory and callers to a [`RecordStore`], to which it dereferences. A part that needs neither takes the
 /// `RecordStore` itself.
@@ -162,6 +166,21 @@ impl Deref for IndexedStore {
     fn deref(&self) -> &RecordStore {
         &self.records
     }
+}
+
+/// Runs an operation that reads a record, and writes it on the condition that it is unchanged. The lock does not stop
+/// peers, so the operation starts over if one has written in between. Its client has set no condition, and gets no 412.
+pub(crate) async fn retry_if_changed<T, F>(attempt: impl Fn() -> F) -> Result<T, AccountError>
+where
+    F: Future<Output = Result<T, AccountError>>,
+{
+    for _ in 0..ATTEMPTS_MAX {
+        match attempt().await {
+            Err(AccountError::Edit(EditError::Precondition { .. })) => {}
+            outcome => return outcome,
+        }
+    }
+    Err(EditError::Busy.into())
 }
 
 #[cfg(test)]

@@ -14,8 +14,6 @@ use super::error::RecordError;
 
 /// The etag of a record that does not exist, such as the settings of most collections.
 const ABSENT: Etag = Etag([0; 16]);
-/// How often an operation starts over because a peer has changed the record between its read and its write.
-pub(crate) const ATTEMPTS_MAX: usize = 8;
 
 tokio::task_local! {
     static CONDITION: ActiveCondition;

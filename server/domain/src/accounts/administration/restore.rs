@@ -18,10 +18,11 @@ use crate::accounts::error::AccountError;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::rights::{deciding, has_rights, settled, without_decisions};
 use crate::accounts::share::DECISION;
+use crate::accounts::store::retry_if_changed;
 use crate::accounts::token::Token;
 use crate::accounts::user::User;
 use crate::clock::Clock;
-use crate::records::condition::{ATTEMPTS_MAX, if_unchanged};
+use crate::records::condition::if_unchanged;
 use crate::records::error::RecordError;
 use crate::records::fields::{deletion, revocation};
 use crate::records::store::RecordStore;
@@ -95,13 +96,7 @@ impl Restorer {
             return self.write(by, EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put))).await;
         }
 
-        for _ in 0..ATTEMPTS_MAX {
-            match self.restore_record(by, id.clone(), value.clone()).await {
-                Err(AccountError::Edit(EditError::Precondition { .. })) => {}
-                outcome => return outcome,
-            }
-        }
-        Err(EditError::Busy.into())
+        retry_if_changed(|| self.restore_record(by, id.clone(), value.clone())).await
     }
 
     /// Restores a document of a system collection. Without a `saved` value, it marks the record as deleted or revoked.

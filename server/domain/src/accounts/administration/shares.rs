@@ -9,7 +9,6 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use knot_engine::EditError;
 use knot_engine::documents::Scope;
 use serde_json::json;
 
@@ -23,11 +22,10 @@ use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::rights::DecidingPatch;
 use crate::accounts::share::{DECISION, DocumentShare, NO_ACCESS, RIGHT_DIGITS, Receiver};
-use crate::accounts::store::IndexedStore;
+use crate::accounts::store::{IndexedStore, retry_if_changed};
 use crate::accounts::usage::CountedRequest;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
-use crate::records::condition::ATTEMPTS_MAX;
 use crate::records::fields::revocation;
 use crate::records::store::RecordStore;
 use crate::unicode::folded;
@@ -92,16 +90,13 @@ impl Shares {
 
         // The lock does not stop peers, and another server may be storing the same request. So read the last record
         // before the directory, and start over if a peer has taken the next id since.
-        for _ in 0..ATTEMPTS_MAX {
+        let attempt = || async {
             let last_counter = self.last_counter(right.clone()).await?;
             self.store.caught_up().await?;
             let planned = plan(&self.store.directory(), by, to, grant)?;
-            match self.write(by, planned, last_counter).await {
-                Err(AccountError::Edit(EditError::Precondition { .. })) => {}
-                outcome => return outcome,
-            }
-        }
-        Err(EditError::Busy.into())
+            self.write(by, planned, last_counter).await
+        };
+        retry_if_changed(attempt).await
     }
 
     /// The shares of a user, oldest first. The caller must be that user or have `ManageUsers`.

@@ -604,26 +604,24 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         if trial.refused.is_empty() { Ok(trial.document) } else { Err(NotApplied::Invalid) }
     }
 
-    /// Replaces the encoded changes in memory with a checkpoint and returns that, if they have at least `bytes_min`
-    /// bytes. `awaited` is as in a [`Page`].
+    /// Whether the encoded changes in memory have at least `bytes_min` bytes, and outweigh the work of a checkpoint.
+    #[doc(hidden)]
+    fn is_checkpoint_due(&self, bytes_min: usize) -> bool {
+        let _ = bytes_min;
+        false
+    }
+
+    /// Replaces the encoded changes in memory with a checkpoint and returns that, if the document can. `awaited` is as
+    /// in a [`Page`].
     ///
     /// Afterwards the document takes changes only through [`Document::apply_page`], and has no earlier cut.
     ///
     /// # Errors
     /// If the document is unusable, and must be rebuilt from its log.
     #[doc(hidden)]
-    fn checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>, bytes_min: usize) -> Result<Option<Bytes>, NotApplied> {
-        let _ = (awaited, bytes_min);
+    fn checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>) -> Result<Option<Bytes>, NotApplied> {
+        let _ = awaited;
         Ok(None)
-    }
-
-    /// Like [`Document::checkpoint`], however few changes it replaces.
-    ///
-    /// # Errors
-    /// If the document is unusable, and must be rebuilt from its log.
-    #[doc(hidden)]
-    fn force_checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>) -> Result<Option<Bytes>, NotApplied> {
-        self.checkpoint(awaited, 0)
     }
 
     /// The document at a [checkpoint](Document::checkpoint) that this release has made after the snapshot. `None` for

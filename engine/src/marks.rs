@@ -208,8 +208,8 @@ marks! {
 #[doc(hidden)]
 pub const RECOVERY: &[Mark] = MARKS.split_at(place("late change replayed") as usize).1;
 
-/// The marks of expiry, retention and long branches. Only the [`Listener`] sees them, so a search can aim at them, and the plain
-/// campaigns of the engine need not reach them.
+/// The marks of expiry, retention and long branches. Only the [`Listener`] sees them, so a search can aim at them,
+/// and the plain campaigns of the engine need not reach them.
 #[doc(hidden)]
 pub const UPKEEP: &[Mark] = &[
     // Expiry

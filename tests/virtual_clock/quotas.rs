@@ -17,7 +17,7 @@ use super::clock::Clock;
 use super::server::{Server, settings, standalone};
 
 const MISSED_DELETES: &str = "knot.missed-deletes";
-/// So many fill the smallest history, of 10 MB.
+/// This number of records fills the smallest limit on history, which is 10 MB.
 const RECORDS_MAX: u64 = 10_000;
 const RECORD_BYTES: u64 = 1_000;
 const HOUR: Duration = Duration::from_secs(3_600);

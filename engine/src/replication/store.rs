@@ -32,7 +32,7 @@
 //! | Modules | Job |
 //! |---|---|
 //! | [`records`], [`meta`], [`base`], [`value`] | the formats of the rows: of documents, of the node's state, of base snapshots and of stored values |
-//! | [`decode`] | turns rows into logs and content |
+//! | [`decode`], [`outline`], [`paged`] | turn rows into logs and content, at once or in pages |
 //! | [`batch`], [`outbox`] | the writes on their way to the disk, and all else that the replica sends out |
 //! | [`index`], [`tree`], [`countdowns`] | what is durable, its digests for repair, and when each document expires |
 //! | [`recent`], [`possible_conflicts`] | which documents were pushed lately, and which may have gained a conflict |
@@ -47,6 +47,7 @@ pub(crate) mod index;
 pub(crate) mod meta;
 pub(crate) mod outbox;
 pub(crate) mod outline;
+pub(crate) mod paged;
 mod possible_conflicts;
 mod recent;
 pub(crate) mod records;

@@ -30,7 +30,7 @@ fn load_keeping(
     document.prune_eagerly();
     for (index, change) in changes.iter().enumerate() {
         if index == restart
-            && let Some(checkpoint) = document.checkpoint(&awaited_from(index), 0)?
+            && let Some(checkpoint) = document.checkpoint(&awaited_from(index))?
             && let Some(resumed) = AutomergeDocument::resume_checkpoint(&id(), None, &checkpoint, needed)
         {
             document = resumed;

@@ -112,11 +112,11 @@ impl Document for AutomergeDocument {
         Ok(self)
     }
 
-    fn checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>, bytes_min: usize) -> Result<Option<Bytes>, NotApplied> {
-        if self.built.source().is_checkpoint_due(bytes_min) { self.force_checkpoint(awaited) } else { Ok(None) }
+    fn is_checkpoint_due(&self, bytes_min: usize) -> bool {
+        self.built.source().is_checkpoint_due(bytes_min)
     }
 
-    fn force_checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>) -> Result<Option<Bytes>, NotApplied> {
+    fn checkpoint(&mut self, awaited: &BTreeSet<ChangeHash>) -> Result<Option<Bytes>, NotApplied> {
         let made = catch_unwind(AssertUnwindSafe(|| self.built.checkpoint(awaited)));
         let checkpoint = made.map_err(|_panic| NotApplied::Invalid)??;
         self.has_new_image &= checkpoint.is_none();

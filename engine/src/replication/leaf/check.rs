@@ -87,16 +87,9 @@ impl StoredDocument {
     ) -> Result<Checked, Rejection> {
         let changes = self.leading_changes::<D>(chunks, node, user)?;
 
-        let count = changes.len();
-        let check = |scanned| {
-            let check = || self.check_against_log::<D>(scan, scanned, &changes);
-            let after = catch_unwind(AssertUnwindSafe(check)).unwrap_or(Err(Quarantine::Panic.into()))?;
-            Ok(Checked { count, before: None, after })
-        };
-
         for scanned in self.short_logs::<D>(scan) {
             let is_whole = scanned.snapshot.is_none();
-            let verdict = check(scanned);
+            let verdict = self.check_at_once::<D>(scan, scanned, &changes);
 
             // The changes may need history from before the snapshot, so only the whole log can reject them.
             if verdict.is_ok() || is_whole {
@@ -108,7 +101,22 @@ impl StoredDocument {
         if let Ok(Some(verdict)) = catch_unwind(AssertUnwindSafe(in_pages)) {
             return verdict;
         }
-        check(self.whole_log::<D>(scan).ok_or(Rejection::Outdated)?)
+
+        // A change may be invalid, and only a trial with all changes in memory can tell which.
+        let whole = self.whole_log::<D>(scan).ok_or(Rejection::Outdated)?;
+        self.check_at_once::<D>(scan, whole, &changes)
+    }
+
+    /// Runs [`Self::check_against_log`], and takes a panic for an invalid change.
+    fn check_at_once<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        scanned: ScannedLog,
+        changes: &[(Bytes, ChangeHeader)],
+    ) -> Result<Checked, Rejection> {
+        let check = || self.check_against_log::<D>(scan, scanned, changes);
+        let after = catch_unwind(AssertUnwindSafe(check)).unwrap_or(Err(Quarantine::Panic.into()))?;
+        Ok(Checked { count: changes.len(), before: None, after })
     }
 
     /// Like [`Self::check_against_log`] for a long log. Returns `None` if only a trial of the whole log can decide.

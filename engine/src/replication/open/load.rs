@@ -30,7 +30,7 @@ use super::update::{
 use super::value::ValueRow;
 use super::{Compaction, Documents};
 use crate::api::{Event, LoadId};
-use crate::documents::{ChangeHeader, Cut, Document, Log};
+use crate::documents::{ChangeHeader, Cut, Document, Log, NotApplied};
 use crate::faults::planted;
 use crate::marks::upkeep;
 use crate::replication::store::Store;
@@ -416,7 +416,7 @@ impl<D: Document> Documents<D> {
 
     /// Notes what the next load must read in addition, unless no load can succeed.
     fn on_not_built(open: &mut OpenDocument<D>, why: &NotBuilt) -> Result<(), Unreadable> {
-        upkeep!("version was dropped", matches!(why, NotBuilt::Pruned(_)));
+        upkeep!("version was dropped", matches!(why, NotBuilt::Page(NotApplied::Pruned(_))));
         open.drop_content();
         open.paging.on_not_built(why);
 

@@ -20,7 +20,6 @@
 //! A change that arrives later may build on a version that is dropped. The load then starts again, and keeps that
 //! version too. If a change may be invalid, the next load reads all rows at once, as a trial needs them.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -29,13 +28,13 @@ use super::Documents;
 use super::document::{ContentState, OpenDocument};
 use super::update::{ContentUpdate, Method, NotBuilt, Start};
 use crate::api::LoadId;
-use crate::documents::{Document, Log};
-use crate::identity::ChangeHash;
+use crate::documents::{Document, Log, NotApplied};
 use crate::knob;
 use crate::marks::upkeep;
 use crate::replication::store::Store;
 use crate::replication::store::decode::Chunks;
 use crate::replication::store::outbox::LoadPurpose;
+use crate::replication::store::paged::PinnedVersions;
 use crate::replication::store::records::{Checkpoint, DocKey, Image, StoredChange, changes_between};
 
 const PAGE_BYTES: usize = 4 << 20;
@@ -59,8 +58,7 @@ pub(super) struct Paging {
     round_end: usize,
     /// The log index of the content's checkpoint, if it has one.
     checkpoint_at: Option<usize>,
-    /// The versions that earlier content had dropped, although a change needed them.
-    needed: BTreeSet<ChangeHash>,
+    pinned: PinnedVersions,
     /// Whether the next load must read all its rows at once.
     needs_all_rows: bool,
 }
@@ -93,8 +91,7 @@ impl Paging {
             return Method::Trial;
         }
 
-        let mut awaited = log.awaited_before(end);
-        awaited.extend(&self.needed);
+        let awaited = self.pinned.awaited_before(log, end);
         let is_last = end >= self.on_disk.end;
         Method::Page { awaited, is_last, may_checkpoint: is_checkpoint_due || !is_last }
     }
@@ -110,23 +107,22 @@ impl Paging {
 
     /// Notes what the next load must do differently.
     pub(super) fn on_not_built(&mut self, why: &NotBuilt) {
-        match why {
-            // If it was told of all these versions, another attempt would fail alike.
-            NotBuilt::Pruned(versions) if !versions.is_subset(&self.needed) => self.needed.extend(versions),
-            NotBuilt::Pruned(_) | NotBuilt::NeedsAllRows => self.needs_all_rows = true,
-            NotBuilt::NeedsWholeLog | NotBuilt::Unreadable => {}
+        if let NotBuilt::Page(why) = why
+            && !self.pinned.prepare_retry(why)
+        {
+            self.needs_all_rows = true;
         }
     }
 
     pub(super) fn on_content_dropped(&mut self) {
         *self =
-            Self { needed: std::mem::take(&mut self.needed), needs_all_rows: self.needs_all_rows, ..Self::default() };
+            Self { pinned: std::mem::take(&mut self.pinned), needs_all_rows: self.needs_all_rows, ..Self::default() };
     }
 
     /// Call when a snapshot has replaced the beginning of the log, and with it the checkpoint.
     pub(super) fn on_compacted(&mut self) {
         self.checkpoint_at = None;
-        self.needed.clear();
+        self.pinned = PinnedVersions::default();
     }
 }
 
@@ -171,7 +167,7 @@ impl<D: Document> Documents<D> {
         let may_resume = open.record.as_ref().is_some_and(|record| record.quarantined == 0);
         let fits = |checkpoint: &Checkpoint| log.heads_before(checkpoint.changes).as_ref() == Some(&checkpoint.heads);
         let checkpoint = Checkpoint::from_image(&image).filter(|checkpoint| may_resume && fits(checkpoint));
-        let method = Method::Resume { checkpoint, needed: open.paging.needed.clone() };
+        let method = Method::Resume { checkpoint, pinned: open.paging.pinned.clone() };
 
         let first = start.snapshot().map_or(0, |snapshot| snapshot.cut.changes() as usize);
         open.leave_on_disk(first..store.index().record(key)?.changes as usize);
@@ -207,7 +203,7 @@ impl<D: Document> Documents<D> {
         let first = open.paging.on_disk.start;
         let Some(candidates) = applied_chunks(log, first, rows) else {
             // The load of all rows finds the damage, and starts the healing.
-            open.paging.on_not_built(&NotBuilt::NeedsAllRows);
+            open.paging.on_not_built(&NotBuilt::Page(NotApplied::Invalid));
             open.drop_content();
             return None;
         };

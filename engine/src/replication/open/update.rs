@@ -29,6 +29,7 @@ use crate::knob;
 use crate::marks::upkeep;
 use crate::replication::store::Store;
 use crate::replication::store::decode::{Chunks, StoredLog, content_at};
+use crate::replication::store::paged::PinnedVersions;
 use crate::replication::store::records::{Checkpoint, Image, Snapshot};
 
 /// Smaller jobs run inline, since a handoff would cost more.
@@ -76,8 +77,8 @@ pub(super) enum Start<D> {
 pub(super) enum Method {
     /// It has all changes since the snapshot, and judges each candidate.
     Trial,
-    /// It has no changes. It begins at the checkpoint instead of its start, if that has the `needed` versions.
-    Resume { checkpoint: Option<Checkpoint>, needed: BTreeSet<ChangeHash> },
+    /// It has no changes. It begins at the checkpoint instead of its start, if that has the `pinned` versions.
+    Resume { checkpoint: Option<Checkpoint>, pinned: PinnedVersions },
     /// Its candidates are a [`Page`]. Afterwards it may make a checkpoint, if that replaces enough bytes.
     Page { awaited: BTreeSet<ChangeHash>, is_last: bool, may_checkpoint: bool },
 }
@@ -130,10 +131,8 @@ pub(super) struct RefusedChange {
 /// Why a [`ContentUpdate`] has no content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NotBuilt {
-    /// A page needs these versions, which the content has dropped.
-    Pruned(BTreeSet<ChangeHash>),
-    /// A page may have an invalid change.
-    NeedsAllRows,
+    /// The content has not taken a page.
+    Page(NotApplied),
     /// The changes do not apply to the snapshot, or to the content in memory.
     NeedsWholeLog,
     /// Even the whole log does not apply, so a retry cannot help.
@@ -159,15 +158,6 @@ pub(super) enum Extent {
     Log,
     /// The first pages.
     Beginning,
-}
-
-impl From<NotApplied> for NotBuilt {
-    fn from(why: NotApplied) -> Self {
-        match why {
-            NotApplied::Pruned(versions) => Self::Pruned(versions),
-            NotApplied::Invalid => Self::NeedsAllRows,
-        }
-    }
 }
 
 impl DecodeLog {
@@ -211,7 +201,8 @@ impl<D: Document> Start<D> {
         {
             let page = Page { changes: &chunks.candidates, awaited, is_last: *is_last };
             let applied = catch_unwind(AssertUnwindSafe(|| document.apply_page(page)));
-            return Ok(Trial { document: applied.unwrap_or(Err(NotApplied::Invalid))?, refused: Vec::new() });
+            let document = applied.unwrap_or(Err(NotApplied::Invalid)).map_err(NotBuilt::Page)?;
+            return Ok(Trial { document, refused: Vec::new() });
         }
 
         let failure = if matches!(self, Self::Log(_)) { NotBuilt::Unreadable } else { NotBuilt::NeedsWholeLog };
@@ -285,10 +276,12 @@ impl<D: Document> ContentUpdate<D> {
             updated.compacts = true;
             updated.snapshot = document.compact(&cut).map(|kept| Snapshot { cut, kept });
         }
-        if let Method::Page { awaited, may_checkpoint: true, .. } = &method {
-            match document.checkpoint(awaited, checkpoint_bytes_min()) {
+        if let Method::Page { awaited, may_checkpoint: true, .. } = &method
+            && document.is_checkpoint_due(checkpoint_bytes_min())
+        {
+            match document.checkpoint(awaited) {
                 Ok(checkpoint) => updated.checkpoint = checkpoint,
-                Err(why) => return Updated::new(number, log_len, Err(why.into())),
+                Err(why) => return Updated::new(number, log_len, Err(NotBuilt::Page(why))),
             }
             updated.is_at_checkpoint = updated.checkpoint.is_some();
         }
@@ -303,9 +296,9 @@ impl<D: Document> ContentUpdate<D> {
     }
 
     fn resume_checkpoint(&self) -> Option<Updated<D>> {
-        let Method::Resume { checkpoint: Some(checkpoint), needed } = &self.method else { return None };
+        let Method::Resume { checkpoint: Some(checkpoint), pinned } = &self.method else { return None };
         let snapshot = self.start.snapshot().map(|snapshot| (&snapshot.cut, &snapshot.kept));
-        let document = D::resume_checkpoint(&self.genesis, snapshot, &checkpoint.state, needed)?;
+        let document = D::resume_checkpoint(&self.genesis, snapshot, &checkpoint.state, pinned.versions())?;
 
         upkeep!("checkpoint resumed");
         let resumed = Updated::new(self.number, checkpoint.changes, Ok(Trial { document, refused: Vec::new() }));

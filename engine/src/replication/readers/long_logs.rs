@@ -17,7 +17,9 @@ use super::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::documents::{Document, NotApplied};
 use crate::identity::ChangeHash;
 use crate::knob;
-use crate::replication::store::outline::{Outline, PagedContent, page_bytes};
+use crate::replication::store::decode::read_from;
+use crate::replication::store::outline::Outline;
+use crate::replication::store::paged::{PagedContent, PinnedVersions, page_bytes};
 use crate::replication::store::records::{DocKey, Snapshot, StoredChange, changes_between};
 use crate::time::Instant;
 
@@ -48,8 +50,7 @@ pub(in crate::replication) struct LongLog {
     pub(in crate::replication) outline: Outline,
     /// The content after some of its changes, and the log index of the next one.
     checkpoint: Option<(Bytes, u32)>,
-    /// The versions that an earlier attempt to build the content has lacked.
-    pinned: BTreeSet<ChangeHash>,
+    pinned: PinnedVersions,
     /// No reader has used it since the last sweep.
     is_idle: bool,
 }
@@ -129,10 +130,8 @@ impl StoredDocument {
         let cached = self.long_logs.take(self.key).filter(is_current).and_then(|log| self.extended::<D>(scan, log));
         let mut log = cached.or_else(|| {
             let outline = Outline::new(&D::genesis_hash(&self.id));
-            self.extended::<D>(
-                scan,
-                LongLog { key: self.key, outline, checkpoint: None, pinned: BTreeSet::new(), is_idle: false },
-            )
+            let pinned = PinnedVersions::default();
+            self.extended::<D>(scan, LongLog { key: self.key, outline, checkpoint: None, pinned, is_idle: false })
         })?;
 
         let result = read(&mut log)?;
@@ -153,12 +152,11 @@ impl StoredDocument {
         needed: &BTreeSet<ChangeHash>,
         finish: impl Fn(D) -> Result<T, NotApplied>,
     ) -> Option<T> {
-        // Each further round pins another change of the log.
         loop {
             match self.long_content::<D>(scan, log, needed).and_then(&finish) {
                 Ok(result) => return Some(result),
-                Err(NotApplied::Pruned(lacking)) if !lacking.is_subset(&log.pinned) => log.pinned.extend(lacking),
-                Err(NotApplied::Pruned(_) | NotApplied::Invalid) => return None,
+                Err(why) if log.pinned.prepare_retry(&why) => {}
+                Err(_) => return None,
             }
         }
     }
@@ -170,21 +168,21 @@ impl StoredDocument {
         LongLog { outline, checkpoint, pinned, .. }: &mut LongLog,
         needed: &BTreeSet<ChangeHash>,
     ) -> Result<D, NotApplied> {
-        let pinned = &*pinned | needed;
+        let pinned = pinned.with(needed);
         let resumed = checkpoint.take().and_then(|(bytes, next)| {
-            Some((PagedContent::<D>::resume(&self.id, outline, &bytes, pinned.clone())?, next))
+            Some((PagedContent::<D>::from_checkpoint(&self.id, outline, &bytes, pinned.clone())?, next))
         });
         let (mut content, mut next) = match resumed {
             Some(resumed) => resumed,
-            None => (PagedContent::new(&self.id, outline, pinned).ok_or(NotApplied::Invalid)?, outline.start()),
+            None => (PagedContent::from_base(&self.id, outline, pinned).ok_or(NotApplied::Invalid)?, outline.start()),
         };
 
         while next < outline.end() {
             let page = self.outlined_page::<D>(scan, outline, next, outline.end()).ok_or(NotApplied::Invalid)?;
-            content = content.apply(outline, &page, |_| true)?;
+            content = content.apply(&outline.log, &page, |_| true)?;
             next = page.last().map_or(next, |change| change.order + 1);
         }
-        *checkpoint = content.checkpoint(outline)?.map(|bytes| (bytes, next));
+        *checkpoint = content.checkpoint(&outline.log)?.map(|bytes| (bytes, next));
         Ok(content.into_document())
     }
 
@@ -197,13 +195,10 @@ impl StoredDocument {
         first: u32,
         end: u32,
     ) -> Option<Vec<StoredChange>> {
-        let read = |((key, value), order): (&(Bytes, Bytes), u32)| {
-            let change = StoredChange::read(key, value).filter(|change| change.order == order)?;
-            let hash = D::reread(&change.chunk).ok()?.hash;
-            (outline.log.hash(order as usize) == Some(&hash)).then_some(change)
-        };
         let rows = scan(&changes_between(&self.key, first, end, page_bytes())).filter(|rows| !rows.is_empty())?;
-        rows.iter().zip(first..).map(read).collect()
+        let (changes, headers) = read_from::<D>(&rows, first)?;
+        let mut indexed = headers.iter().zip(first as usize..);
+        indexed.all(|(header, index)| outline.log.hash(index) == Some(&header.hash)).then_some(changes)
     }
 
     /// Adds the rows that the entry lacks. Returns `None` if it is not a prefix of this log.

@@ -4,24 +4,18 @@
 //! that a version or a branch consists of. Its memory thus depends on the document and on the number of changes, and
 //! not on their size.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
-
-use bytes::Bytes;
 
 use crate::api::{EditError, VERSION_BYTES_MAX};
 use crate::documents::replay::branch::ChangeSummary;
-use crate::documents::{AutomergeDocument, ChangeHeader, Document, Log, NotApplied, Page, Quarantine};
+use crate::documents::{AutomergeDocument, ChangeHeader, Document, Log, NotApplied, Quarantine};
 use crate::identity::ChangeHash;
-use crate::knob;
 use crate::replication::readers::stored_document::{Scan, StoredDocument};
 use crate::replication::store::base::Base;
 use crate::replication::store::decode::{Chunks, log_at, read_from};
+use crate::replication::store::paged::{PagedContent, PinnedVersions, page_bytes};
 use crate::replication::store::records::{Snapshot, StoredChange, changes_between};
-
-const PAGE_BYTES: usize = 1 << 20;
-/// A version that is being built drops its encoded changes once they fill this many pages.
-const HELD_PAGES_MAX: usize = 4;
 
 /// The rows of a log. A read fails with [`EditError::Busy`] if a trim or a rebuild has just replaced them.
 #[derive(Clone, Copy)]
@@ -190,12 +184,12 @@ impl LogTail<'_> {
     /// they do not apply there.
     pub(super) fn build(&self, changes: &[&SummarisedChange]) -> Result<Option<AutomergeDocument>, EditError> {
         let pages = pages_of(changes);
-        let mut pinned = BTreeSet::new();
+        let mut pinned = PinnedVersions::default();
         while pages.len() > 1 {
-            match self.apply_pages(&pages, &pinned)? {
+            match self.apply_pages(&pages, pinned.clone())? {
                 Ok(document) => return Ok(Some(document)),
-                Err(NotApplied::Pruned(needed)) if !needed.is_subset(&pinned) => pinned.extend(needed),
-                Err(NotApplied::Pruned(_) | NotApplied::Invalid) => break,
+                Err(why) if pinned.prepare_retry(&why) => {}
+                Err(_) => break,
             }
         }
 
@@ -206,29 +200,22 @@ impl LogTail<'_> {
         Ok(self.apply_at_once(&self.rows.load(changes)?))
     }
 
-    /// Keeps the `pinned` versions, besides those that later pages build on.
     fn apply_pages(
         &self,
         pages: &[&[&SummarisedChange]],
-        pinned: &BTreeSet<ChangeHash>,
+        pinned: PinnedVersions,
     ) -> Result<Result<AutomergeDocument, NotApplied>, EditError> {
-        let Some(mut document) = self.apply_at_once(&[]) else { return Ok(Err(NotApplied::Invalid)) };
-        for (number, (page, mut awaited)) in pages.iter().zip(awaited_after_each(pages)).enumerate() {
-            let changes: Vec<Bytes> = self.rows.load(page)?.into_iter().map(|change| change.chunk).collect();
-            awaited.extend(pinned);
-            let is_last = number + 1 == pages.len();
+        let Some(document) = self.apply_at_once(&[]) else { return Ok(Err(NotApplied::Invalid)) };
+        let end = pages.last().and_then(|page| page.last()).map_or(0, |last| last.order + 1);
 
-            let applied = document.apply_page(Page { changes: &changes, awaited: &awaited, is_last });
-            let compacted = applied.and_then(|mut document| {
-                document.checkpoint(&awaited, if is_last { usize::MAX } else { HELD_PAGES_MAX * page_bytes() })?;
-                Ok(document)
-            });
-            document = match compacted {
-                Ok(document) => document,
+        let mut content = PagedContent::new(document, end, pinned);
+        for page in pages {
+            content = match content.apply(&self.log, &self.rows.load(page)?, |_| true) {
+                Ok(content) => content,
                 Err(why) => return Ok(Err(why)),
             };
         }
-        Ok(Ok(document))
+        Ok(Ok(content.into_document()))
     }
 
     fn apply_at_once(&self, changes: &[StoredChange]) -> Option<AutomergeDocument> {
@@ -237,10 +224,6 @@ impl LogTail<'_> {
         let trial = chunks.load(&document.id, self.snapshot.as_ref(), self.base.as_ref(), &document.image(scan));
         Some(trial.ok()?.document)
     }
-}
-
-fn page_bytes() -> usize {
-    knob!("rebase_page_bytes", PAGE_BYTES)
 }
 
 fn pages_of<'a>(mut changes: &'a [&'a SummarisedChange]) -> Vec<&'a [&'a SummarisedChange]> {
@@ -256,24 +239,4 @@ fn pages_of<'a>(mut changes: &'a [&'a SummarisedChange]) -> Vec<&'a [&'a Summari
         changes = later;
     }
     pages
-}
-
-/// For each page, the changes up to its end on which a later page depends.
-fn awaited_after_each(pages: &[&[&SummarisedChange]]) -> impl Iterator<Item = BTreeSet<ChangeHash>> {
-    let mut last_pages: BTreeMap<ChangeHash, usize> = BTreeMap::new();
-    for (number, page) in pages.iter().enumerate() {
-        last_pages.extend(page.iter().flat_map(|change| &change.summary.header.deps).map(|dep| (*dep, number)));
-    }
-
-    // The dependencies before the first page are awaited from the beginning.
-    let mut awaited: BTreeSet<ChangeHash> = last_pages.keys().copied().collect();
-    for change in pages.iter().copied().flatten() {
-        awaited.remove(&change.summary.header.hash);
-    }
-
-    pages.iter().enumerate().map(move |(number, page)| {
-        awaited.extend(page.iter().map(|change| change.summary.header.hash));
-        awaited.retain(|change| last_pages.get(change).is_some_and(|last| *last > number));
-        awaited.clone()
-    })
 }

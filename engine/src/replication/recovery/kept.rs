@@ -19,7 +19,8 @@ use crate::documents::{ChangeHeader, Document, DocumentId, Lineage};
 use crate::faults::Faults;
 use crate::replication::store::decode::{StoredLog, content_at};
 use crate::replication::store::meta::KEPT;
-use crate::replication::store::outline::{Outline, page_bytes};
+use crate::replication::store::outline::Outline;
+use crate::replication::store::paged::page_bytes;
 use crate::replication::store::records::{DocKey, StoredChange, change_key};
 use crate::storage::{Query, Table, Write};
 

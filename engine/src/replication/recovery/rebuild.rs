@@ -26,17 +26,16 @@ use bytes::Bytes;
 
 use super::RecoveryContext;
 use super::left_out::{LeftOut, LogComparison};
-use crate::documents::{
-    Actor, ChangeHeader, ChangeKind, Conflict, Document, DocumentId, Judgement, Log, NotApplied, judge,
-};
+use crate::documents::{Actor, ChangeHeader, ChangeKind, Conflict, Document, DocumentId, Judgement, Log, judge};
 use crate::faults::Faults;
-use crate::identity::{ChangeHash, NodeId};
+use crate::identity::NodeId;
 use crate::replication::open::queue::Cause;
 use crate::replication::store::base::{Base, Fit, Rank};
 use crate::replication::store::countdowns::{Countdown, Countdowns};
 use crate::replication::store::decode::{Chunks, content_at, extend_log, log_at};
 use crate::replication::store::outbox::LoadPurpose;
-use crate::replication::store::outline::{Outline, PagedContent, page_bytes};
+use crate::replication::store::outline::Outline;
+use crate::replication::store::paged::{PagedContent, PinnedVersions, page_bytes};
 use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_from};
 use crate::storage::{Query, Table, Write};
 use crate::time::{Instant, Wall};
@@ -70,8 +69,7 @@ struct Passes<D> {
     known: Vec<Conflict>,
     /// The log indexes of the old changes that the new log lacks.
     late: BTreeSet<u32>,
-    /// The versions that an earlier attempt of the second pass has lacked.
-    pinned: BTreeSet<ChangeHash>,
+    pinned: PinnedVersions,
     /// The log indexes of the old rows, if an entry is to keep them.
     kept_rows: Option<Range<u32>>,
     /// In the second pass: the old content, and the same without the late changes.
@@ -167,27 +165,29 @@ impl<D: Document> Rebuild<D> {
             D::header(&change.chunk).ok().map(|header| (change, header))
         };
         let (changes, headers): (Vec<_>, Vec<_>) = rows.iter().filter_map(read).unzip();
-        let admit_all = |base: Option<&Base>| {
-            let mut new = self.begin(base);
-            for (change, header) in changes.iter().zip(&headers) {
-                if !self.admit(&mut new, base, &change.chunk, header) {
-                    new.detached.push(change.chunk.clone());
-                }
-            }
-            new
-        };
-        let intact = admit_all(base.as_ref());
-
+        let intact = self.admit_all(base.as_ref(), &changes, &headers);
         let Some(snapshot) = snapshot else { return intact };
+
         let first = changes.partition_point(|change| change.order < snapshot.cut.changes());
         let at_snapshot = log_at(root, Some(snapshot));
         if let Some(log) = extend_log::<D>(at_snapshot, &changes[first..], &headers[first..], Faults::default())
             && log.len() > intact.log.len()
             && let Ok(base) = Base::new(snapshot.clone(), &log)
         {
-            return admit_all(Some(&base));
+            return self.admit_all(Some(&base), &changes, &headers);
         }
         intact
+    }
+
+    /// The log of `base` and of the changes that follow it. The other changes are detached.
+    fn admit_all(&self, base: Option<&Base>, changes: &[StoredChange], headers: &[ChangeHeader]) -> Rebuilt {
+        let mut new = self.begin(base);
+        for (change, header) in changes.iter().zip(headers) {
+            if !self.admit(&mut new, base, &change.chunk, header) {
+                new.detached.push(change.chunk.clone());
+            }
+        }
+        new
     }
 
     /// Takes a page of either pass.
@@ -214,7 +214,7 @@ impl<D: Document> Rebuild<D> {
             new: self.begin(self.new_base()),
             known,
             late: BTreeSet::new(),
-            pinned: BTreeSet::new(),
+            pinned: PinnedVersions::default(),
             kept_rows: None,
             contents: None,
         })
@@ -262,7 +262,7 @@ impl<D: Document> Rebuild<D> {
     }
 
     fn begin_copy(&mut self, passes: Passes<D>) -> Option<RebuildStep> {
-        let begin = || PagedContent::new(&self.genesis, &passes.old, passes.pinned.clone());
+        let begin = || PagedContent::from_base(&self.genesis, &passes.old, passes.pinned.clone());
         self.passes = Some(Passes { contents: Some([begin()?, begin()?]), ..passes });
         self.next_row = 0;
         Some(RebuildStep::Load)
@@ -275,16 +275,13 @@ impl<D: Document> Rebuild<D> {
         let changes = &rows[rows.partition_point(|row| row.order < passes.old.start())..];
 
         let [whole, rest] = passes.contents.take()?;
-        let Passes { old, late, .. } = &passes;
-        let applied = whole.apply(old, changes, |_| true);
-        let applied = applied.and_then(|whole| Ok([whole, rest.apply(old, changes, |order| !late.contains(&order))?]));
+        let Passes { old: Outline { log, .. }, late, .. } = &passes;
+        let applied = whole.apply(log, changes, |_| true);
+        let applied = applied.and_then(|whole| Ok([whole, rest.apply(log, changes, |order| !late.contains(&order))?]));
         let [whole, rest] = match applied {
             Ok(contents) => contents,
-            Err(NotApplied::Pruned(lacking)) if !lacking.is_subset(&passes.pinned) => {
-                passes.pinned.extend(lacking);
-                return self.begin_copy(passes);
-            }
-            Err(NotApplied::Pruned(_) | NotApplied::Invalid) => {
+            Err(why) if passes.pinned.prepare_retry(&why) => return self.begin_copy(passes),
+            Err(_) => {
                 self.is_whole = true;
                 self.next_row = 0;
                 return Some(RebuildStep::Load);

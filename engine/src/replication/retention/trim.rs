@@ -46,6 +46,7 @@ use crate::replication::store::Store;
 use crate::replication::store::base::{Base, Rank};
 use crate::replication::store::decode::{Chunks, content_at, extend_log, log_at, outside_deps, read_from};
 use crate::replication::store::outbox::LoadPurpose;
+use crate::replication::store::paged::PinnedVersions;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, StoredChange, changes_between};
 use crate::retention::TrimFailure;
 use crate::stats::Stats;
@@ -105,8 +106,7 @@ pub(crate) struct Trimmer<D> {
 /// What the earlier attempts of a trim have lacked.
 #[derive(Debug, Default)]
 struct Needs {
-    /// The versions to keep, although no later page depends on them directly.
-    versions: BTreeSet<ChangeHash>,
+    pinned: PinnedVersions,
     /// Whether the content must hold all changes since its base snapshot. Release 0.1.0 accepted some invalid
     /// operations, and only such content does too.
     all_changes: bool,
@@ -212,10 +212,10 @@ impl<D: Document> Trimmer<D> {
         planted!(self.faults, ListTombstoneDropped if self.pages.is_empty(), let changes = before(changes, &cut));
         let skips_base = self.pages_to_skip > 0 && !self.pages.is_empty();
         let later_deps = self.pages.iter().flat_map(|page| &page.deps).filter(|dep| log.contains(dep));
-        let awaited = later_deps.chain(&self.needs.versions).copied().collect();
+        let awaited = later_deps.chain(self.needs.pinned.versions()).copied().collect();
         let mut document = match self.apply_changes(document, &changes, &awaited, cut.is_some() && !skips_base) {
             Ok(document) => document,
-            Err(why) => return self.restart_for(why),
+            Err(why) => return self.restart_for(&why),
         };
 
         if skips_base {
@@ -226,7 +226,7 @@ impl<D: Document> Trimmer<D> {
             Some(cut) => self.failure = self.make_base(&mut log, &mut document, cut, last_replaced_op).err(),
             None if self.needs.all_changes || self.pages.is_empty() => {}
             None => {
-                if document.checkpoint(&awaited, checkpoint_bytes_min()).ok()?.is_some() {
+                if document.is_checkpoint_due(checkpoint_bytes_min()) && document.checkpoint(&awaited).ok()?.is_some() {
                     upkeep!("trim made a checkpoint");
                     self.checkpoint_at = end;
                 }
@@ -256,14 +256,11 @@ impl<D: Document> Trimmer<D> {
     }
 
     /// Prepares another attempt. Returns `None` if that would fail alike.
-    fn restart_for(&mut self, why: NotApplied) -> Option<()> {
-        match why {
-            _ if self.needs.all_changes => return None,
-            NotApplied::Pruned(versions) if !versions.is_subset(&self.needs.versions) => {
-                self.needs.versions.extend(versions);
-            }
-            NotApplied::Pruned(_) | NotApplied::Invalid => self.needs.all_changes = true,
+    fn restart_for(&mut self, why: &NotApplied) -> Option<()> {
+        if self.needs.all_changes {
+            return None;
         }
+        self.needs.all_changes = !self.needs.pinned.prepare_retry(why);
         self.must_restart = true;
         Some(())
     }

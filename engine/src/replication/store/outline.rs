@@ -4,23 +4,14 @@
 //! [`Outline`] takes about 400 bytes for each change, whatever its size. Its reader then loads the changes that it
 //! needs.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::base::{Base, is_part, read_part};
-use super::decode::{content_at, extend_log, log_at, read_from};
+use super::decode::{extend_log, log_at, read_from};
 use super::records::{Snapshot, StoredChange};
-use crate::documents::{
-    ChangeHeader, DeadlineEffect, Document, DocumentId, Lifetime, Log, NotApplied, Page, Quarantine,
-};
+use crate::documents::{ChangeHeader, DeadlineEffect, Document, Lifetime, Log, Quarantine};
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
-use crate::knob;
-
-const PAGE_BYTES: usize = 1 << 20;
-/// A [`PagedContent`] drops its encoded changes once they fill this many pages.
-const HELD_PAGES_MAX: usize = 4;
 
 /// The first changes of a log, as far as its pages were read.
 #[derive(Debug)]
@@ -44,19 +35,6 @@ pub(crate) struct OutlinedChange {
     pub(crate) bytes: usize,
     pub(crate) effect: DeadlineEffect,
     pub(crate) lifetime: Option<Lifetime>,
-}
-
-/// The content of an outlined log, which takes its changes in pages and does not keep them.
-#[derive(Debug)]
-pub(crate) struct PagedContent<D> {
-    document: D,
-    /// The versions that it keeps, besides those on which later pages build.
-    pinned: BTreeSet<ChangeHash>,
-}
-
-/// The size of one load of a log that is read in pages.
-pub(crate) fn page_bytes() -> usize {
-    knob!("outline_page_bytes", PAGE_BYTES)
 }
 
 impl Outline {
@@ -136,54 +114,5 @@ impl Outline {
             self.base = Some(base);
         }
         Some(())
-    }
-}
-
-impl<D: Document> PagedContent<D> {
-    /// Begins at the base snapshot.
-    pub(crate) fn new(id: &DocumentId, outline: &Outline, pinned: BTreeSet<ChangeHash>) -> Option<Self> {
-        Some(Self { document: content_at(id, outline.base_snapshot()).ok()?, pinned })
-    }
-
-    /// Begins at a [checkpoint](Self::checkpoint). Returns `None` if that lacks a pinned version.
-    pub(crate) fn resume(
-        id: &DocumentId,
-        outline: &Outline,
-        checkpoint: &Bytes,
-        pinned: BTreeSet<ChangeHash>,
-    ) -> Option<Self> {
-        let base = outline.base_snapshot().map(|base| (&base.cut, &base.kept));
-        let document = D::resume_checkpoint(id, base, checkpoint, &pinned)?;
-        Some(Self { document, pinned })
-    }
-
-    /// Applies the selected changes of the next page. Those must include their ancestors.
-    pub(crate) fn apply(
-        self,
-        outline: &Outline,
-        page: &[StoredChange],
-        is_selected: impl Fn(u32) -> bool,
-    ) -> Result<Self, NotApplied> {
-        let Some(end) = page.last().map(|change| change.order + 1) else { return Ok(self) };
-        let applied = page.iter().filter(|change| outline.log.quarantined(change.order as usize).is_none());
-        let selected = applied.filter(|change| is_selected(change.order));
-        let changes: Vec<Bytes> = selected.map(|change| change.chunk.clone()).collect();
-
-        let awaited = &(&outline.log.awaited_before(end as usize) | &self.pinned);
-        let is_last = end == outline.end();
-        let mut document = self.document.apply_page(Page { changes: &changes, awaited, is_last })?;
-        if !is_last {
-            document.checkpoint(awaited, HELD_PAGES_MAX * page_bytes())?;
-        }
-        Ok(Self { document, pinned: self.pinned })
-    }
-
-    /// Encodes the content after the last page, if the document type can.
-    pub(crate) fn checkpoint(&mut self, outline: &Outline) -> Result<Option<Bytes>, NotApplied> {
-        self.document.force_checkpoint(&(&outline.log.awaited_before(outline.log.len()) | &self.pinned))
-    }
-
-    pub(crate) fn into_document(self) -> D {
-        self.document
     }
 }

@@ -417,8 +417,8 @@ impl Snapshot {
 /// A snapshot or base snapshot in a form that is quick to decode, from [`Document::take_image`]. It is empty if there
 /// is none.
 ///
-/// A document has at most one state image, which can be a [`Checkpoint`]. Its checksum covers the snapshot or base snapshot that it was built on, so a
-/// load recognises an outdated state image and ignores it.
+/// A document has at most one state image, which can be a [`Checkpoint`]. Its checksum covers the snapshot or base
+/// snapshot that it was built on, so a load recognises an outdated state image and ignores it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image(pub(crate) Bytes);
 

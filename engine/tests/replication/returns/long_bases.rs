@@ -89,7 +89,7 @@ fn a_client_saves_a_long_note_many_times_on_its_own_branch() {
 
 #[test]
 fn edits_merge_alike_with_the_smallest_pages_and_parts() {
-    let knobs = [("rebase_page_bytes", 1), ("branch_held_bytes", 1), ("carried_part_bytes", 100)];
+    let knobs = [("outline_page_bytes", 1), ("branch_held_bytes", 1), ("carried_part_bytes", 100)];
     knot_engine::knobs::set(knobs.map(|(name, value)| (name.to_owned(), value)).into());
     assert_all_merge(&Route::ALL, 3, 10);
 }

@@ -136,8 +136,8 @@ impl ClientVersion {
     /// Drops the encoded changes and the overwritten values, if they have grown. The client's next change can name only
     /// what its version still has. After `None`, the version is unusable.
     pub(crate) fn forget_history(&mut self) -> Option<()> {
-        let checkpoint = self.document.checkpoint(&BTreeSet::new(), knob!("branch_held_bytes", HELD_BYTES_MAX)).ok()?;
-        if checkpoint.is_some() {
+        let is_due = self.document.is_checkpoint_due(knob!("branch_held_bytes", HELD_BYTES_MAX));
+        if is_due && self.document.checkpoint(&BTreeSet::new()).ok()?.is_some() {
             let repeated = self.log.state().repeated().clone();
             self.log.prune(0, &repeated)?;
         }

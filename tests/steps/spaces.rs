@@ -6,7 +6,7 @@ use support::cluster::{self, SPREAD_TIMEOUT};
 use support::podman::{BUSYBOX, IMAGE};
 use support::{Client, Reply, Server, Setup, wait_for};
 
-const USE_SPACES: u16 = 7;
+pub const USE_SPACES: u16 = 7;
 const TRANSFER_SPACES: u16 = 10;
 const SHARE_SPACES: u16 = 11;
 

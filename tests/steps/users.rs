@@ -19,7 +19,11 @@ pub struct Enrolled {
 
 /// RFC 6238, for the period that is `ahead` of the present one.
 pub fn code(key: &str, ahead: u64) -> String {
-    let step = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / 30 + ahead;
+    code_at(key, SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 30 * ahead)
+}
+
+pub fn code_at(key: &str, unix_s: u64) -> String {
+    let step = unix_s / 30;
     let key = data_encoding::BASE32.decode(key.as_bytes()).unwrap();
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, &key), &step.to_be_bytes());
     let word = tag.as_ref()[usize::from(tag.as_ref()[19] & 15)..].first_chunk().unwrap();

@@ -8,13 +8,15 @@ use knot_domain::accounts::Caller;
 use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope, Ttl};
 use knot_engine::{EditError, EditOptions, EditRequest};
 use serde_json::json;
-use steps::grants::{User, add_grant, ann_with, grant, put, try_share};
+use steps::grants::{USE_TOKENS, User, add_grant, ann_with, grant, put, try_share};
 use steps::leaves::fixture::path;
+use steps::spaces::{USE_SPACES, create_space, template};
+use steps::users::{code_at, enrolment};
 use support::accounts::try_log_in;
 use support::{Client, Reply};
 
 use super::clock::Clock;
-use super::server::{Server, settings, standalone};
+use super::server::{Server, WALL_AT_START_MS, settings, standalone};
 
 const MISSED_DELETES: &str = "knot.missed-deletes";
 /// This number of records fills the smallest limit on history, which is 10 MB.
@@ -31,18 +33,21 @@ fn each_request_that_stores_a_record_counts_and_is_throttled_at_the_limit() {
     let admin = server.client();
     let mut own = grant("", 5, 1_000);
     own["share"] = true.into();
-    let ann = ann_with(&admin, &own);
+    let ann = User::new(&admin, "ann", &[USE_TOKENS, USE_SPACES], &[]);
+    add_grant(&admin, &ann, &own).expect(200);
+    let space = create_space(&ann.client, "dev", &template(&admin, "shell", &json!({})), &json!({}));
     User::new(&admin, "bob", &[], &[]);
     put(&ann.client, "kept").expect(201);
 
     let anonymous = admin.with_token(None);
     let user = format!("/api/users/{}", ann.id);
-    let requests: [Request<'_>; 5] = [
+    let requests: [Request<'_>; 6] = [
         ("share", &|| try_share(&ann.client, ("user", "bob"), "read", "")),
         ("token", &|| ann.client.post("/api/tokens", &json!({"name": "program"}))),
         ("login", &|| try_log_in(&anonymous, "ann")),
         ("logout", &|| ann.client.delete(&format!("{user}/sessions"))),
         ("profile", &|| ann.client.put(&user, &json!({"timezone": "Europe/London"}))),
+        ("space", &|| ann.client.put(&format!("/api/spaces/{space}"), &json!({"note": "mine"}))),
     ];
     for (name, request) in requests {
         let before = history_bytes(&ann.client);
@@ -60,6 +65,23 @@ fn each_request_that_stores_a_record_counts_and_is_throttled_at_the_limit() {
 
     assert_eq!(put(&ann.client, "new").expect(409).json()["quota"], "history");
     ann.client.delete(&path("todos/kept")).expect(200);
+    ann.client.delete(&format!("/api/spaces/{space}")).expect(200);
+}
+
+#[test]
+fn a_user_at_the_limit_gets_the_recovery_codes_of_a_new_factor() {
+    let clock = Clock::new();
+    let server = standalone(&clock);
+    let ann = ann_with(&server.client(), &grant("", 5, 1_000));
+    let anonymous = server.client().with_token(None);
+    fill_usage(&clock, &server, &ann);
+    try_log_in(&anonymous, "ann").expect(200);
+    try_log_in(&anonymous, "ann").expect(429);
+
+    let mut body = enrolment(&anonymous, "ann");
+    body["code"] = code_at(body["key"].as_str().unwrap(), WALL_AT_START_MS.unsigned_abs() / 1_000).into();
+    let enrolled = anonymous.post("/api/auth/factor", &body).expect(200).json();
+    assert!(enrolled["recovery_codes"][0].is_string(), "{enrolled}");
 }
 
 #[test]

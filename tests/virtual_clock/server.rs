@@ -21,7 +21,7 @@ use super::clock::Clock;
 
 /// The deadline for a join, including the first sync.
 pub(super) const JOIN_TIME_MAX: Duration = Duration::from_secs(5);
-const WALL_AT_START_MS: i64 = 1_800_000_000_000;
+pub(super) const WALL_AT_START_MS: i64 = 1_800_000_000_000;
 
 thread_local! {
     /// Each test runs its servers on one thread, so their wall clocks agree.

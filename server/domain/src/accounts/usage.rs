@@ -5,7 +5,7 @@
 //! of its stored changes. Trimming lowers it after the retention, when the records go too.
 //!
 //! Beyond the limit, a user's requests are slowed down and not refused for good, so that the user can still log in and
-//! delete documents. Revocations are not counted, because each needs something that was.
+//! delete documents. Revocations, stops and deletes are not counted, because each needs something that was.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -36,7 +36,9 @@ pub(crate) enum CountedRequest {
     Login,
     LogoutEverywhere,
     Profile,
-    Password,
+    /// A new password or second factor.
+    Credential,
+    Space,
 }
 
 /// Reads and raises the counts of all users.

@@ -26,6 +26,7 @@ use super::servers::Servers;
 use super::status::{coming_stop, status};
 use super::store::SpaceStore;
 use crate::accounts::store::IndexedStore;
+use crate::accounts::usage::CountedRequest;
 use crate::accounts::{AccountError, Caller, Directory, Permission, Refusal, User};
 use crate::clock::{Clock, millis};
 use crate::templates::{Template, may_use, template_index};
@@ -108,6 +109,7 @@ impl Operations {
         let record = self.plan_creation(by, new, &servers)?;
         self.ensure_here(&record.scope(), &servers)?;
 
+        self.store.count_request(by.user(), CountedRequest::Space).await?;
         self.records.write(&record).await?;
         self.records.audit(by, "space.create", format!("created the space {}", record.name), &record).await;
         self.store.caught_up().await?;
@@ -174,6 +176,7 @@ impl Operations {
             }
         }
 
+        self.store.count_request(by.user(), CountedRequest::Space).await?;
         self.records.write(&record).await?;
         self.records.audit(by, "space.update", format!("changed the space {}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
@@ -191,6 +194,7 @@ impl Operations {
         let planned = self.plan_start(record, access, start, &servers);
         let Some(record) = planned.map_err(|refusal| self.disclose_to(by, refusal, &servers))? else { return Ok(()) };
 
+        self.store.count_request(by.user(), CountedRequest::Space).await?;
         self.records.write(&record).await?;
         let details = format!("started the space {} on {}", record.name, servers.name(&record.node_id));
         self.records.audit(by, "space.start", details, &record).await;
@@ -285,6 +289,7 @@ impl Operations {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let mut record = self.editable_with(by, id, Permission::TransferSpaces).await?;
         let new_owner = self.plan_transfer(by, &mut record, to)?;
+        self.store.count_request(by.user(), CountedRequest::Space).await?;
 
         // The former owner's choices must not apply again if the space returns to that user.
         self.records.write_guest_choice(&record, false).await?;
@@ -333,6 +338,7 @@ impl Operations {
             directory.username(user).into_owned()
         };
 
+        self.store.count_request(by.user(), CountedRequest::Space).await?;
         self.records.write(&record).await?;
         self.records.audit(by, "space.share", format!("shared the space {} with {name}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
@@ -361,6 +367,7 @@ impl Operations {
         let record = self.editable_with(by, id, choice.needs()).await?;
         let (patch, details) = choice.plan(&self.store.directory(), &record)?;
 
+        self.store.count_request(by.user(), CountedRequest::Space).await?;
         self.records.patch(&record, |_| Some(patch)).await?;
         self.records.audit(by, "space.web-port", details, &record).await;
         Ok(self.store.caught_up().await?)
@@ -386,6 +393,7 @@ impl Operations {
         let (record, access) = self.records.accessible(by, id).await?;
         let postponement = self.plan_postponement(&record, access, delay)?;
 
+        self.store.count_request(by.user(), CountedRequest::Space).await?;
         self.store.merge_in(record.scope(), SPACES, id, postponement.patch(&record)).await?;
         let details = format!("postponed the stop of the space {}", record.name);
         self.records.audit(by, "space.postpone", details, &record).await;

@@ -23,6 +23,7 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
 use crate::accounts::session::SessionKey;
 use crate::accounts::store::IndexedStore;
+use crate::accounts::usage::CountedRequest;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 
@@ -105,6 +106,7 @@ impl Factors {
         // Check the new code first, so that a typo in it does not spend a code of the present factor.
         let proof = factor.check(&wanted.code, self.clock.now()).ok_or(Refusal::WrongCode)?;
         let VerifiedUser { user, credential } = self.logins.prove(&wanted.login, from).await?;
+        self.store.count_request(Some(&user.id), CountedRequest::Credential).await?;
 
         // The user has proved nothing about a password or factor that has arrived since.
         let lock = self.store.lock().await;
@@ -120,7 +122,7 @@ impl Factors {
         self.audit.record(&by, "factor.enrol", "set up a second factor".to_owned(), &[("user_id", &user.id)]).await;
 
         let mark = login_mark_with_factor(&present.password_mark(), &factor);
-        let session = self.sessions.begin(&user, mark, from).await?;
+        let session = self.sessions.begin_enrolled(&user, mark, from).await?;
         Ok((session, recovery))
     }
 

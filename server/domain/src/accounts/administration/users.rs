@@ -336,7 +336,7 @@ impl Users {
             return Err(refusal.into());
         }
         if is_own {
-            let kind = if password.is_some() { CountedRequest::Password } else { CountedRequest::Profile };
+            let kind = if password.is_some() { CountedRequest::Credential } else { CountedRequest::Profile };
             self.store.count_request(by.user(), kind).await?;
         }
 

@@ -28,6 +28,7 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::token::Token;
+use crate::accounts::usage::CountedRequest;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::records::fields::{number, text};
@@ -184,6 +185,7 @@ impl SealedTokens {
         self.verify_own_password(by, password, from).await?;
         let sealed = self.store.read(SEALED, id).await?.as_ref().and_then(Sealed::read).ok_or(Refusal::NotSealed)?;
         let secret = sealed.open(self.credentials.passwords(), password, &token).await.ok_or(Refusal::NotSealed)?;
+        self.store.count_request(by.user(), CountedRequest::Token).await?;
 
         let details = format!("revealed the token {:?}", token.name);
         self.audit.record(by, "token.reveal", details, &[("token_id", id)]).await;

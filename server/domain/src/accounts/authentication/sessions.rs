@@ -86,6 +86,17 @@ impl Sessions {
 
     /// Starts the session of a login with a password. `mark` is the login mark that the user has proved.
     pub(crate) async fn begin(&self, user: &User, mark: String, from: &LoginFrom) -> Result<SessionKey, AccountError> {
+        self.admit(user, mark, i64::MAX, from).await
+    }
+
+    /// Starts the session of a user who has just enrolled a factor. No quota may refuse it, because its response has
+    /// the only copy of the recovery codes.
+    pub(crate) async fn begin_enrolled(
+        &self,
+        user: &User,
+        mark: String,
+        from: &LoginFrom,
+    ) -> Result<SessionKey, AccountError> {
         self.insert(user, mark, i64::MAX, from).await
     }
 
@@ -98,6 +109,15 @@ impl Sessions {
         from: &LoginFrom,
     ) -> Result<SessionKey, AccountError> {
         let mark = if has_factor { format!("{SIGNED_ON}{WITH_FACTOR}") } else { SIGNED_ON.to_owned() };
+        self.admit(user, mark, until, from).await
+    }
+
+    /// Checks and counts a login, and then [inserts](Self::insert) its session.
+    async fn admit(&self, user: &User, mark: String, until: i64, from: &LoginFrom) -> Result<SessionKey, AccountError> {
+        if !mark.contains(WITH_FACTOR) {
+            self.check_needs_no_factor(user).await?;
+        }
+        self.store.count_request(Some(&user.id), CountedRequest::Login).await?;
         self.insert(user, mark, until, from).await
     }
 
@@ -109,11 +129,6 @@ impl Sessions {
         until: i64,
         from: &LoginFrom,
     ) -> Result<SessionKey, AccountError> {
-        if !mark.contains(WITH_FACTOR) {
-            self.check_needs_no_factor(user).await?;
-        }
-        self.store.count_request(Some(&user.id), CountedRequest::Login).await?;
-
         let secret = self.store.fresh_secret();
         let mut session = Session::new(&user.id, &secret, self.clock.now(), from.address.to_string(), &from.agent);
         session.password = mark;

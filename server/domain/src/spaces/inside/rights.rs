@@ -23,6 +23,7 @@ use tokio::time::sleep;
 use super::StreamError;
 use crate::accounts::rights::settled;
 use crate::accounts::store::IndexedStore;
+use crate::accounts::usage::CountedRequest;
 use crate::accounts::{AccountError, Caller, Permission, Refusal, SESSIONS, Secret, Session, TOKENS, Token};
 use crate::clock::Clock;
 use crate::records::fields::time;
@@ -124,6 +125,9 @@ impl EntryRights {
             return Err(Refusal::AboveYou(vec![Permission::ShareSpaces]).into());
         }
 
+        if admits {
+            self.store.count_request(by.user(), CountedRequest::Space).await?;
+        }
         self.records.write_guest_choice(&record, admits).await?;
         let (event, verb) = if admits { ("space.admit", "allowed") } else { ("space.exclude", "forbade") };
         self.records.audit(by, event, format!("{verb} guests to enter the space {}", record.name), &record).await;

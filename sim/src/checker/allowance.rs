@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use knot_engine::membership;
+use knot_engine::{knobs, membership};
 
 use super::Facts;
 use crate::models::network::RETRANSMIT;
@@ -30,6 +30,10 @@ const PACKET_BYTES: u64 = 1_200;
 /// A tombstone is stable everywhere after five rounds, and most members wait for three more. Twice that covers rounds
 /// that need a repair.
 const ROUNDS_TO_PURGE: u32 = 16;
+/// The knobs that make a server read a log with one job for every few changes.
+const PAGE_KNOBS: [&str; 3] = ["log_page_bytes", "outline_page_bytes", "old_log_window_ops"];
+/// A returning server passes its old log twice to set it aside, and three times to replay it.
+const PASSES_OVER_A_LOG: u64 = 5;
 
 /// What a cluster that has not settled is busy with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,6 +115,14 @@ pub(crate) fn to_drop(scenario: &Scenario) -> Duration {
     // A server errs towards keeping history, by up to a quarter of the retention.
     let expiry = retention.history + retention.history / 4;
     expiry + ROUNDS_TO_PURGE * retention.round() + REPAIR_BEGINS_WITHIN + stream_timeout
+}
+
+/// The time for the jobs that read logs in pages, if a knob has made those small. Otherwise each log is one page.
+pub(crate) fn to_read_pages(facts: &Facts, verification: Duration) -> Duration {
+    if PAGE_KNOBS.iter().all(|name| knobs::get(name, u32::MAX) == u32::MAX) {
+        return Duration::ZERO;
+    }
+    times(verification, PASSES_OVER_A_LOG * facts.tap.changes().count() as u64)
 }
 
 /// The size of the changes that some of these servers have and others lack, once for each that lacks them.

@@ -92,7 +92,10 @@ pub(crate) fn check_acknowledged(cx: &mut Context<'_>, node: usize, id: u32, edi
 
     let here = cx.facts.machines.server_on(node);
     let carriers = replays_after(cx.facts, node, number).chain([number]);
-    let holders: BTreeSet<_> = carriers.flat_map(|it| cx.facts.machines.ever_had(&cx.facts.tap, it)).collect();
+    let mut holders: BTreeSet<_> = carriers.flat_map(|it| cx.facts.machines.ever_had(&cx.facts.tap, it)).collect();
+    if cx.facts.tap.change(number).is_delete && edited.held_by > 0 {
+        holders.extend(purgers(cx.facts, number));
+    }
     let peers = holders.iter().filter(|peer| **peer != here).count();
     let asked = cx.facts.ledger.get(id).map_or(0, |write| write.operation.replicas);
     let claimed = if edited.replicated { edited.held_by.max(asked) } else { edited.held_by };
@@ -102,6 +105,15 @@ pub(crate) fn check_acknowledged(cx: &mut Context<'_>, node: usize, id: u32, edi
             format!("{write} claims {claimed} replicas but has {peers}")
         });
     }
+}
+
+/// The servers that have purged the document which `delete` ends. They never store a late delete, but have its effect
+/// for good.
+fn purgers(facts: &Facts, delete: ChangeNo) -> impl Iterator<Item = NodeId> {
+    let deleted = facts.tap.ancestry([&facts.tap.change(delete).hash]);
+    let purged = facts.trimmed.iter().flat_map(|trimmed| &trimmed.purged);
+    let of_document = purged.filter(move |(_, heads)| !facts.tap.ancestry(*heads).is_disjoint(&deleted));
+    of_document.map(|(node, _)| facts.machines.server_on(*node))
 }
 
 /// The later changes in which this server has replayed edits of the same document. If the change `number` was late, the

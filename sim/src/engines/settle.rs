@@ -104,17 +104,16 @@ impl StageTime {
         let World { cluster, referee: Referee { facts, .. }, .. } = world;
         let running: Vec<usize> = cluster.core_engines(facts).map(|(node, _)| node).collect();
         let nodes = cluster.nodes.len();
+        let verification = Duration::from_micros(world.verification_max_us);
+        let paging = allowance::to_read_pages(facts, verification);
 
         let mut allowed = match stage {
             Stage::Meeting => {
                 let has_dead = running.len() < nodes || facts.machines.has_replaced();
                 allowance::to_meet(&cluster.nodes[0].membership(), nodes, has_dead)
             }
-            Stage::CatchingUp => {
-                let verification = Duration::from_micros(world.verification_max_us);
-                allowance::to_catch_up(facts, &cluster.scenario, &running, verification)
-            }
-            Stage::Dropping => allowance::to_drop(&cluster.scenario),
+            Stage::CatchingUp => allowance::to_catch_up(facts, &cluster.scenario, &running, verification) + paging,
+            Stage::Dropping => allowance::to_drop(&cluster.scenario) + paging,
         };
 
         // Servers outside the core keep their faults, so they can bring new work at any time.

@@ -44,6 +44,7 @@ impl Pair {
 
     /// Serves a request, and returns the changes that both sides have added.
     pub(crate) fn edit(&mut self, request: &Request, counts: &mut Counts) -> Result<Vec<Bytes>, Difference> {
+        let before = request.may_move_own_value().then(|| self.released.clone());
         let released = self.released.edit(request);
         let current = self.current.edit(request);
         equal("refusal", released.as_ref().err(), current.as_ref().err())?;
@@ -52,7 +53,13 @@ impl Pair {
             return Ok(Vec::new());
         };
 
-        if released != current {
+        if let Some(before) = before
+            && released != current
+        {
+            // Only today's engine gives such an element an identity. The release must accept that change instead.
+            self.released = before;
+            equal("acceptance", self.released.receive(&current).is_ok(), true)?;
+        } else if released != current {
             return Err(Difference::new(
                 "bytes of an edit",
                 &changes::describe(&released),

@@ -33,6 +33,14 @@ pub(crate) struct Reading {
     pub(crate) conflicts: Vec<String>,
 }
 
+impl Request {
+    /// Whether it is a JSON Patch with a key, which may move a value that it has written itself.
+    pub(crate) fn may_move_own_value(&self) -> bool {
+        let Body::JsonPatch(Value::Array(operations)) = &self.body else { return false };
+        self.key.is_some() && operations.iter().skip(1).any(|operation| operation["op"] == "move")
+    }
+}
+
 pub(crate) fn creation(random: &mut Random) -> Request {
     let document = json!({ "l": [value(random, 2), value(random, 2), value(random, 1)], "a": value(random, 2) });
     Request { body: Body::Put(document), key: None }

@@ -23,7 +23,7 @@ use crate::checker::clocks::TrueOffset;
 use crate::checker::convergence::{FinalReads, Seen, root_gap};
 use crate::checker::saved_members::KnownMember;
 use crate::checker::views::MemberTable;
-use crate::checker::{Context, Facts, Invariant};
+use crate::checker::{Context, Facts, Invariant, allowance};
 use crate::models::hostile::Hostile;
 use crate::models::network::Process;
 use crate::models::node::ReadFor;
@@ -425,9 +425,11 @@ fn seen_by(node: usize, etag: Option<Etag>, answers: &Answers, facts: &Facts) ->
     seen
 }
 
-/// Runs the world until the answers are complete. Reports a violation after [`READ_WITHIN`].
+/// Runs the world until the answers are complete. Reports a violation after [`READ_WITHIN`], and the time
+/// that small pages need.
 pub(super) fn await_answers<D: Document>(world: &mut World<D>, are_complete: impl Fn(&Answers) -> bool) {
-    let end = world.cluster.now + READ_WITHIN;
+    let paging = allowance::to_read_pages(&world.referee.facts, Duration::from_micros(world.verification_max_us));
+    let end = world.cluster.now + READ_WITHIN + paging;
     while !are_complete(&world.answers) {
         if world.is_over() {
             return;

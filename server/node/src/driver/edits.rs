@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use knot_engine::causal::CausalToken;
-use knot_engine::documents::{DocumentId, Editor};
+use knot_engine::documents::{DocumentId, Edit, Editor};
 use knot_engine::{EditError, EditId, EditOptions, EditRequest, Edited, Instant, Wall};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -15,12 +15,21 @@ type Outcome = Result<Edited, EditError>;
 #[derive(Debug, Default)]
 pub(super) struct PendingEdits {
     waiters: HashMap<EditId, Waiter>,
+    /// The deletes that are on their first attempt.
+    deletes: HashMap<EditId, SubmittedEdit>,
     groups: HashMap<u64, OpenGroup>,
     last_group: u64,
     /// The number of waiters after the latest edit began.
     depth: usize,
     /// The number of waiters after the edit before that one began.
     previous_depth: usize,
+}
+
+#[derive(Clone, Debug)]
+struct SubmittedEdit {
+    request: EditRequest,
+    options: EditOptions,
+    wall: Wall,
 }
 
 #[derive(Debug)]
@@ -64,13 +73,14 @@ impl PendingEdits {
         wall: Wall,
         now: Instant,
     ) {
-        self.add(engine.edit_with(request, EditOptions::by(editor), wall, now), Waiter::Command(answer));
+        let options = EditOptions::by(editor);
+        self.submit(SubmittedEdit { request, options, wall }, Waiter::Command(answer), engine, now);
     }
 
     pub(super) fn handle_single(&mut self, edit: SingleEdit, engine: &mut ServerEngine, wall: Wall, now: Instant) {
         let SingleEdit { request, options, token, answer } = edit;
         let waiter = Waiter::Single(answer, token.map(|token| (request.document.clone(), token)));
-        self.add(engine.edit_with(request, options, wall, now), waiter);
+        self.submit(SubmittedEdit { request, options, wall }, waiter, engine, now);
     }
 
     pub(super) fn handle_group(&mut self, group: EditGroup, engine: &mut ServerEngine, wall: Wall, now: Instant) {
@@ -86,7 +96,8 @@ impl PendingEdits {
         self.groups.insert(group, OpenGroup { outcomes: vec![None; unanswered], unanswered, _room: room, answer });
 
         for (position, request) in requests.into_iter().enumerate() {
-            self.add(engine.edit_with(request, options.clone(), wall, now), Waiter::InGroup { group, position });
+            let edit = SubmittedEdit { request, options: options.clone(), wall };
+            self.submit(edit, Waiter::InGroup { group, position }, engine, now);
         }
     }
 
@@ -94,6 +105,14 @@ impl PendingEdits {
         // The new value of a counter, if the edit has asked for it.
         let total = engine.take_total(id);
         let Some(waiter) = self.waiters.remove(&id) else { return };
+
+        // The store opens its reserve to deletes only by refusing a commit. That commit may have held this delete.
+        if let Some(SubmittedEdit { request, options, wall }) = self.deletes.remove(&id)
+            && outcome == Err(EditError::DiskFull)
+        {
+            self.waiters.insert(engine.edit_with(request, options, wall, now), waiter);
+            return;
+        }
 
         match waiter {
             Waiter::Command(answer) => {
@@ -122,7 +141,13 @@ impl PendingEdits {
         }
     }
 
-    fn add(&mut self, id: EditId, waiter: Waiter) {
+    fn submit(&mut self, edit: SubmittedEdit, waiter: Waiter, engine: &mut ServerEngine, now: Instant) {
+        let delete = matches!(edit.request.edit, Edit::Delete).then(|| edit.clone());
+        let id = engine.edit_with(edit.request, edit.options, edit.wall, now);
+        if let Some(delete) = delete {
+            self.deletes.insert(id, delete);
+        }
+
         self.waiters.insert(id, waiter);
         self.previous_depth = std::mem::replace(&mut self.depth, self.waiters.len());
     }

@@ -41,13 +41,14 @@ fn each_request_that_stores_a_record_counts_and_is_throttled_at_the_limit() {
 
     let anonymous = admin.with_token(None);
     let user = format!("/api/users/{}", ann.id);
-    let requests: [Request<'_>; 6] = [
+    let requests: [Request<'_>; 7] = [
         ("share", &|| try_share(&ann.client, ("user", "bob"), "read", "")),
         ("token", &|| ann.client.post("/api/tokens", &json!({"name": "program"}))),
         ("login", &|| try_log_in(&anonymous, "ann")),
         ("logout", &|| ann.client.delete(&format!("{user}/sessions"))),
         ("profile", &|| ann.client.put(&user, &json!({"timezone": "Europe/London"}))),
         ("space", &|| ann.client.put(&format!("/api/spaces/{space}"), &json!({"note": "mine"}))),
+        ("guests", &|| ann.client.put(&format!("/api/spaces/{space}/access"), &json!({"guests_may_enter": false}))),
     ];
     for (name, request) in requests {
         let before = history_bytes(&ann.client);
@@ -57,6 +58,7 @@ fn each_request_that_stores_a_record_counts_and_is_throttled_at_the_limit() {
 
     fill_usage(&clock, &server, &ann);
     for (name, request) in requests {
+        clock.advance(Duration::from_secs(61));
         assert!(request().status < 300, "{name}");
         request().expect_error(429, "history of your quota");
     }
@@ -66,6 +68,24 @@ fn each_request_that_stores_a_record_counts_and_is_throttled_at_the_limit() {
     assert_eq!(put(&ann.client, "new").expect(409).json()["quota"], "history");
     ann.client.delete(&path("todos/kept")).expect(200);
     ann.client.delete(&format!("/api/spaces/{space}")).expect(200);
+}
+
+#[test]
+fn a_large_token_counts_by_its_size() {
+    let clock = Clock::new();
+    let server = standalone(&clock);
+    let ann = ann_with(&server.client(), &grant("", 5, 1_000));
+    let long = |number: usize| json!({"collection": "todos", "prefix": format!("{number:0250}"), "access": "read"});
+    let grants = json!({"name": "program", "grants": (0..64).map(long).collect::<Vec<_>>()});
+
+    let before = history_bytes(&ann.client);
+    let token = ann.client.post("/api/tokens", &grants).expect(201).json();
+    let created = history_bytes(&ann.client);
+    assert!(created - before >= 64 * 250, "{before} and {created}");
+
+    let path = format!("/api/tokens/{}", token["token_id"].as_str().unwrap());
+    ann.client.put(&path, &json!({"grants": (64..128).map(long).collect::<Vec<_>>()})).expect(200);
+    assert!(history_bytes(&ann.client) - created >= 64 * 250);
 }
 
 #[test]

@@ -19,6 +19,7 @@ use std::sync::{Arc, RwLockReadGuard};
 
 use knot_engine::EditError;
 use knot_node::handle::Stopped;
+use serde::Serialize;
 
 use super::caller::Caller;
 use super::directory::Directory;
@@ -113,10 +114,23 @@ impl IndexedStore {
     /// [Counts](super::usage) a request against the user's quotas, if there are any. Call it after the request's checks,
     /// and before its writes. What a leaf stores stays there, so it counts nothing.
     pub(crate) async fn count_request(&self, user: Option<&str>, kind: CountedRequest) -> Result<(), AccountError> {
+        self.count_write(user, kind, &()).await
+    }
+
+    /// Like [`Self::count_request`], for a request whose record or patch can be large.
+    pub(crate) async fn count_write(
+        &self,
+        user: Option<&str>,
+        kind: CountedRequest,
+        written: &(impl Serialize + Sync),
+    ) -> Result<(), AccountError> {
         let Some(user) = user else { return Ok(()) };
         let bytes_max = self.directory().record_bytes_max(user);
         match bytes_max {
-            Some(bytes_max) if !self.is_leaf() => Box::pin(self.usage.count(user, kind, bytes_max)).await,
+            Some(bytes_max) if !self.is_leaf() => {
+                let written_bytes = serde_json::to_vec(written).map_or(0, |json| json.len() as u64);
+                Box::pin(self.usage.count(user, kind, written_bytes, bytes_max)).await
+            }
             Some(_) | None => Ok(()),
         }
     }

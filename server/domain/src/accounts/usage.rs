@@ -1,8 +1,8 @@
 //! Counts the records that a user with a quota makes the cluster store, apart from documents.
 //!
 //! Such a record outlives its use: a revoked token leaves a tombstone and audit entries. So the count is of requests,
-//! not of live records. Each request adds one change to the document `knot.usage/{user}`, and the count is the number
-//! of its stored changes. Trimming lowers it after the retention, when the records go too.
+//! not of live records. Each request adds changes to the document `knot.usage/{user}`, one for each kB that it writes,
+//! and the count is the number of its stored changes. Trimming lowers it after the retention, when the records go too.
 //!
 //! Beyond the limit, a user's requests are slowed down and not refused for good, so that the user can still log in and
 //! delete documents. Revocations, stops and deletes are not counted, because each needs something that was.
@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use knot_engine::documents::{DocumentId, Edit, Scope, Ttl};
 use knot_engine::{EditOptions, EditRequest};
 use knot_node::handle::{CausalContext, Handle, Stopped};
@@ -25,6 +26,8 @@ use super::refusal::Refusal;
 const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// Beyond the limit, each server accepts one request of a kind in this time.
 const THROTTLED_INTERVAL: Duration = Duration::from_secs(60);
+/// The changes of one request share commits, but must not fill the document's queue.
+const EDITS_AT_ONCE: usize = 16;
 
 /// The kinds of counted requests. Each is throttled by itself, so that a stolen token cannot keep its user from logging
 /// in or from changing the password.
@@ -64,8 +67,15 @@ impl RecordUsage {
         Ok(u64::from(stored_changes.await?) * RECORD_BYTES)
     }
 
-    /// Counts a request, unless the user is beyond `bytes_max` and has just made one of this kind.
-    pub(super) async fn count(&self, user: &str, kind: CountedRequest, bytes_max: u64) -> Result<(), AccountError> {
+    /// Counts a request that writes `written_bytes`, unless the user is beyond `bytes_max` and has just made one of this
+    /// kind.
+    pub(super) async fn count(
+        &self,
+        user: &str,
+        kind: CountedRequest,
+        written_bytes: u64,
+        bytes_max: u64,
+    ) -> Result<(), AccountError> {
         if self.bytes(user).await? > bytes_max {
             self.throttle(user, kind)?;
         }
@@ -77,7 +87,11 @@ impl RecordUsage {
         options.ttl = Ttl::For(LIFETIME);
 
         // A damaged count must not lock its user out. A full disk refuses the request's own writes too.
-        if let Err(error) = CausalContext::untracked(self.handle.edit_with(request, options)).await? {
+        let changes = written_bytes.div_ceil(RECORD_BYTES).max(1);
+        let edits = (0..changes).map(|_| self.handle.edit_with(request.clone(), options.clone()));
+        let outcomes: Vec<_> =
+            CausalContext::untracked(stream::iter(edits).buffered(EDITS_AT_ONCE).try_collect()).await?;
+        if let Some(error) = outcomes.into_iter().find_map(Result::err) {
             tracing::debug!(%error, user, "cannot count a request");
         }
         Ok(())

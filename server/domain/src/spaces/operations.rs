@@ -109,7 +109,7 @@ impl Operations {
         let record = self.plan_creation(by, new, &servers)?;
         self.ensure_here(&record.scope(), &servers)?;
 
-        self.store.count_request(by.user(), CountedRequest::Space).await?;
+        self.store.count_write(by.user(), CountedRequest::Space, &record).await?;
         self.records.write(&record).await?;
         self.records.audit(by, "space.create", format!("created the space {}", record.name), &record).await;
         self.store.caught_up().await?;
@@ -176,7 +176,7 @@ impl Operations {
             }
         }
 
-        self.store.count_request(by.user(), CountedRequest::Space).await?;
+        self.store.count_write(by.user(), CountedRequest::Space, &record).await?;
         self.records.write(&record).await?;
         self.records.audit(by, "space.update", format!("changed the space {}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
@@ -351,6 +351,9 @@ impl Operations {
             // Deleted users can only be named by id.
             let user = find_user(&self.store.directory(), with).map_or_else(|| with.to_owned(), |user| user.id.clone());
             record.shares.remove(&user).ok_or(Refusal::Unknown("user"))?;
+        } else if record.shares.is_empty() {
+            // No counted request precedes this one.
+            self.store.count_request(by.user(), CountedRequest::Space).await?;
         } else {
             record.shares.clear();
         }

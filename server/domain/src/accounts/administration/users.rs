@@ -337,7 +337,7 @@ impl Users {
         }
         if is_own {
             let kind = if password.is_some() { CountedRequest::Credential } else { CountedRequest::Profile };
-            self.store.count_request(by.user(), kind).await?;
+            self.store.count_write(by.user(), kind, &old.patch(&new)).await?;
         }
 
         if let Some(password) = &password {

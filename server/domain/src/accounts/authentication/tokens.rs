@@ -166,15 +166,16 @@ impl Tokens {
         if let Some(grants) = &grants {
             grant::check_for_token(&Grants::new(), grants)?;
         }
-        self.store.count_request(by.user(), CountedRequest::Token).await?;
         let user = by.user().ok_or(Refusal::Unknown("user"))?.to_owned();
         let token = Token { user, created_at: self.clock.now(), ..new };
+        let document = token.document_with(grants.as_ref());
+        self.store.count_write(by.user(), CountedRequest::Token, &document).await?;
 
         // Written first: a sealed copy without its token is harmless.
         if let Some(sealed) = sealed {
             self.store.create(SEALED, &token.id, sealed).await?;
         }
-        self.store.create(TOKENS, &token.id, token.document_with(grants.as_ref())).await?;
+        self.store.create(TOKENS, &token.id, document).await?;
 
         let details = format!("created the token {:?}", token.name);
         self.audit.record(by, "token.create", details, &[("token_id", &token.id)]).await;
@@ -219,10 +220,10 @@ impl Tokens {
         let old_grants = old_grants.unwrap_or_default();
         let grants = grants.as_ref().unwrap_or(&old_grants);
         grant::check_for_token(&old_grants, grants)?;
-        self.store.count_request(by.user(), CountedRequest::Token).await?;
 
-        let patch = grant::patch((!patch.is_empty()).then_some(patch.into()), &old_grants, grants);
-        rights::write(&self.store, TOKENS, id, &stored, named.added_to(patch)).await?;
+        let patch = named.added_to(grant::patch((!patch.is_empty()).then_some(patch.into()), &old_grants, grants));
+        self.store.count_write(by.user(), CountedRequest::Token, &patch).await?;
+        rights::write(&self.store, TOKENS, id, &stored, patch).await?;
         self.audit.record(by, "token.update", format!("changed the token {:?}", new.name), &[("token_id", id)]).await;
         Ok(self.store.caught_up().await?)
     }

@@ -125,7 +125,8 @@ impl EntryRights {
             return Err(Refusal::AboveYou(vec![Permission::ShareSpaces]).into());
         }
 
-        if admits {
+        // Only an exclusion that ends an admission is free, because that was counted.
+        if admits || !self.records.admits_guests(&record).await? {
             self.store.count_request(by.user(), CountedRequest::Space).await?;
         }
         self.records.write_guest_choice(&record, admits).await?;

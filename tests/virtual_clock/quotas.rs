@@ -95,8 +95,10 @@ fn a_user_at_the_limit_gets_the_recovery_codes_of_a_new_factor() {
     let ann = ann_with(&server.client(), &grant("", 5, 1_000));
     let anonymous = server.client().with_token(None);
     fill_usage(&clock, &server, &ann);
-    try_log_in(&anonymous, "ann").expect(200);
-    try_log_in(&anonymous, "ann").expect(429);
+    // The first login passes the limit, and the second is the one for this minute.
+    for status in [200, 200, 429] {
+        try_log_in(&anonymous, "ann").expect(status);
+    }
 
     let mut body = enrolment(&anonymous, "ann");
     body["code"] = code_at(body["key"].as_str().unwrap(), WALL_AT_START_MS.unsigned_abs() / 1_000).into();

@@ -41,16 +41,17 @@ fn each_request_that_stores_a_record_counts_and_is_throttled_at_the_limit() {
 
     let anonymous = admin.with_token(None);
     let user = format!("/api/users/{}", ann.id);
-    let requests: [Request<'_>; 7] = [
+    let requests: [Request<'_>; 6] = [
         ("share", &|| try_share(&ann.client, ("user", "bob"), "read", "")),
         ("token", &|| ann.client.post("/api/tokens", &json!({"name": "program"}))),
         ("login", &|| try_log_in(&anonymous, "ann")),
         ("logout", &|| ann.client.delete(&format!("{user}/sessions"))),
         ("profile", &|| ann.client.put(&user, &json!({"timezone": "Europe/London"}))),
         ("space", &|| ann.client.put(&format!("/api/spaces/{space}"), &json!({"note": "mine"}))),
-        ("guests", &|| ann.client.put(&format!("/api/spaces/{space}/access"), &json!({"guests_may_enter": false}))),
     ];
-    for (name, request) in requests {
+    // It shares its throttle with the other requests for spaces.
+    let exclude_guests = || ann.client.put(&format!("/api/spaces/{space}/access"), &json!({"guests_may_enter": false}));
+    for (name, request) in requests.into_iter().chain([("guests", &exclude_guests as &dyn Fn() -> Reply)]) {
         let before = history_bytes(&ann.client);
         assert!(request().status < 300, "{name}");
         assert_eq!(history_bytes(&ann.client), before + RECORD_BYTES, "{name}");
@@ -58,12 +59,13 @@ fn each_request_that_stores_a_record_counts_and_is_throttled_at_the_limit() {
 
     fill_usage(&clock, &server, &ann);
     for (name, request) in requests {
-        clock.advance(Duration::from_secs(61));
         assert!(request().status < 300, "{name}");
         request().expect_error(429, "history of your quota");
     }
+    exclude_guests().expect_error(429, "history of your quota");
     clock.advance(Duration::from_secs(61));
     try_log_in(&anonymous, "ann").expect(200);
+    exclude_guests().expect(200);
 
     assert_eq!(put(&ann.client, "new").expect(409).json()["quota"], "history");
     ann.client.delete(&path("todos/kept")).expect(200);

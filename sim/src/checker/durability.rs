@@ -93,12 +93,14 @@ pub(crate) fn check_acknowledged(cx: &mut Context<'_>, node: usize, id: u32, edi
     let here = cx.facts.machines.server_on(node);
     let carriers = replays_after(cx.facts, node, number).chain([number]);
     let mut holders: BTreeSet<_> = carriers.flat_map(|it| cx.facts.machines.ever_had(&cx.facts.tap, it)).collect();
-    if cx.facts.tap.change(number).is_delete && edited.held_by > 0 {
-        holders.extend(purgers(cx.facts, number));
-    }
-    let peers = holders.iter().filter(|peer| **peer != here).count();
+    holders.remove(&here);
     let asked = cx.facts.ledger.get(id).map_or(0, |write| write.operation.replicas);
     let claimed = if edited.replicated { edited.held_by.max(asked) } else { edited.held_by };
+    if holders.len() < claimed && cx.facts.tap.change(number).is_delete {
+        holders.extend(purgers(cx.facts, number).filter(|peer| *peer != here));
+    }
+
+    let peers = holders.len();
     if peers < claimed {
         let write = cx.facts.describe(id);
         cx.report(Invariant::DurableBeforeAcknowledged, node, || {

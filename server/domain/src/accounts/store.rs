@@ -117,7 +117,7 @@ impl IndexedStore {
         self.count_write(user, kind, &()).await
     }
 
-    /// Like [`Self::count_request`], for a request whose record or patch can be large.
+    /// Like [`Self::count_request`], but counts the size of `written` as JSON.
     pub(crate) async fn count_write(
         &self,
         user: Option<&str>,

@@ -5,7 +5,7 @@
 //! and the count is the number of its stored changes. Trimming lowers it after the retention, when the records go too.
 //!
 //! Beyond the limit, a user's requests are slowed down and not refused for good, so that the user can still log in and
-//! delete documents. Revocations, stops and deletes are not counted, because each needs something that was.
+//! delete documents. Revocations, stops and deletes are free, unless they find nothing to end.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

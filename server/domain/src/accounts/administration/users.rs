@@ -335,9 +335,10 @@ impl Users {
             let refusal = if uses_sign_on { Refusal::NeedsFreshLogin(field) } else { Refusal::NeedsPassword(field) };
             return Err(refusal.into());
         }
+        let patch = old.patch(&new);
         if is_own {
             let kind = if password.is_some() { CountedRequest::Credential } else { CountedRequest::Profile };
-            self.store.count_write(by.user(), kind, &old.patch(&new)).await?;
+            self.store.count_write(by.user(), kind, &patch).await?;
         }
 
         if let Some(password) = &password {
@@ -353,7 +354,6 @@ impl Users {
         }
         let _lock = lock;
 
-        let patch = old.patch(&new);
         let mut changed = patch.as_ref().map(audited_fields).unwrap_or_default();
         if let Some(patch) = named.added_to(patch) {
             self.write(id, &stored, patch).await?;

@@ -120,6 +120,35 @@ fn a_revocation_after_a_restore_lists_the_confirmed_work() {
 }
 
 #[test]
+fn a_last_copy_is_listed_with_both_sides_of_each_conflict() {
+    let mut cluster = Cluster::start(1, "30d");
+    let ann = cluster.user("ann");
+    merge(&cluster.servers[0], "notes/a", &json!({"city": "", "street": ""}));
+    let backup = back_up(&mut cluster.servers[0]);
+    let leaf = cluster.leaf(&ann);
+
+    // Each side wins the field that it has written last.
+    cluster.cut();
+    merge(&cluster.servers[0], "notes/a", &json!({"city": "bob"}));
+    merge(&leaf, "notes/a", &json!({"street": "ann"}));
+    merge(&cluster.servers[0], "notes/a", &json!({"street": "bob"}));
+    merge(&leaf, "notes/a", &json!({"city": "ann"}));
+    cluster.connect(0);
+    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/a", &json!({"city": "ann", "street": "bob"}));
+    wait_for_status(&leaf, "synced", true);
+
+    cluster.cut();
+    restore(&mut cluster.servers[0], &backup);
+    cluster.admin().delete(&format!("/api/tokens/{}", ann.token_id)).expect(200);
+    cluster.connect(0);
+    wait_for_code(&leaf, "notes/a", 404);
+
+    let list = leaf.client().get("/api/leaf/refused").expect(200).json();
+    let values: Vec<_> = list["data"].as_array().unwrap().iter().map(|entry| entry["value"].clone()).collect();
+    assert_eq!(values, [json!({"city": "ann", "street": "ann"}), json!({"city": "bob"}), json!({"street": "bob"})]);
+}
+
+#[test]
 fn a_restored_cluster_that_purges_an_old_tombstone_erases_no_later_document() {
     let mut cluster = Cluster::start(1, "30d");
     let ann = cluster.user("ann");

@@ -153,7 +153,7 @@ fn may_be_purged_from_backup(swarm: &Swarm, history: &History, write: &Write) ->
 /// 1. A server stores the first attempt, and syncs it to a leaf.
 /// 2. The client retries on that leaf, which already shows the edit, and acknowledges it without a change.
 /// 3. The server loses its disk.
-/// 4. The leaf drops its copy, because any machine has deleted the document, or the leaf's user loses the right to it.
+/// 4. The leaf drops its copy, because the document is deleted or the leaf's user loses the right to it.
 fn was_only_held_by_leaf(swarm: &Swarm, history: &History, retry: &Write) -> bool {
     let step = &retry.step;
     // Only a leaf has an owner.
@@ -162,14 +162,13 @@ fn was_only_held_by_leaf(swarm: &Swarm, history: &History, retry: &Write) -> boo
         return false;
     }
 
-    let writes = || history.writes_to(step).filter(|write| !write.is_refused());
-    let is_first_attempt = |write: &Write| write.step.node != step.node && write.step.mark == step.mark;
-    if !writes().any(|write| is_first_attempt(write) && history.may_be_lost(write)) {
+    let elsewhere = || history.writes_to(step).filter(|write| write.step.node != step.node && !write.is_refused());
+    if !elsewhere().any(|write| write.step.mark == step.mark && history.may_be_lost(write)) {
         return false;
     }
 
     // After a delete or a lost right, a leaf lists only its own edits. A retry without a change is none of them.
-    history.has_restricted(user, EVER) || writes().any(|write| write.step.action == Verb::Delete)
+    history.has_restricted(user, EVER) || elsewhere().any(|write| write.step.action == Verb::Delete)
 }
 
 /// Whether a retried PUT can have removed the edit. A PUT names the whole document, so its retry on a server that is

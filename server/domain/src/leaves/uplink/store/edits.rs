@@ -57,8 +57,8 @@ pub(super) struct Discarded<'a> {
 }
 
 impl Discarded<'_> {
-    /// Fills a blank entry, unless the document has nothing to list. If the leaf's edits conflict with each other,
-    /// further entries follow, with the next numbers.
+    /// Fills a blank entry, unless the document has nothing to list. If one entry has no room for the values of a
+    /// conflict, further entries follow, with the next numbers.
     pub(super) fn entries(self, blank: RefusedChange, reason: &Reason, preserve: Preserve) -> Vec<RefusedEdit> {
         let Self { stored, scan, node } = self;
         if !preserve.has_any(stored) {
@@ -75,13 +75,29 @@ impl Discarded<'_> {
         let reason = if stored.is_damaged { &Reason::Damaged(Box::new(reason.clone())) } else { reason };
         let keeps_deadline = stored.unsent_keeps_deadline::<AutomergeDocument>(scan, node);
         let horizon = stored.horizon::<AutomergeDocument>(scan);
-        let entry = |(number, edits): (u64, Option<Edits>)| RefusedEdit {
+        let entry = |(number, (reason, edits)): (u64, (&Reason, Option<Edits>))| RefusedEdit {
             ttl: stored.ttl(),
             keeps_deadline,
             horizon: horizon.clone(),
             ..fill(RefusedChange { number, ..blank.clone() }, reason, edits)
         };
-        (blank.number..).zip([edits].into_iter().chain(rivals.into_iter().map(Some))).map(entry).collect()
+
+        let own = [edits].into_iter().chain(rivals.into_iter().map(Some)).map(|edits| (reason, edits));
+        let others = if preserve == Preserve::WholeValue { self.hidden_values_of_others() } else { Vec::new() };
+        let others = others.into_iter().map(|edits| (&Reason::OfAnotherAuthor, Some(edits)));
+        (blank.number..).zip(own.chain(others)).map(entry).collect()
+    }
+
+    /// What other authors have written into conflicts, as far as [`Discarded::whole_value`] does not show it.
+    fn hidden_values_of_others(self) -> Vec<Edits> {
+        let Self { stored, scan, node } = self;
+        if !stored.is_live() {
+            return Vec::new();
+        }
+
+        let Some(value) = stored.intact_value::<AutomergeDocument>(scan) else { return Vec::new() };
+        let edits = stored.hidden_values_of_others::<AutomergeDocument>(scan, node, &value);
+        edits.into_iter().map(Edits::between).collect()
     }
 
     /// Returns `None` if the edits have deleted the document.

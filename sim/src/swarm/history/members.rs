@@ -28,7 +28,8 @@ impl MemberChange {
             observer: node(observer)?,
             member: node(field("name")?)?,
             is_live: matches!(field(" to")?, "alive" | "suspect"),
-            is_force_left: field("why")?.starts_with("removed by"),
+            // If the observer had forgotten the member, the reason starts with "first seen in this state".
+            is_force_left: field("why")?.contains("removed by"),
         })
     }
 }

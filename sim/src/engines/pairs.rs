@@ -148,18 +148,20 @@ impl Pairs {
             let id = cluster.id_of(node);
             let actual = &there.engine.me().record;
 
+            let is_seed = node < SEEDS;
             let mut is_known = false;
             let mut is_discoverable = false;
             for other in cluster.nodes.iter().filter(|other| other.key.node_id() != id) {
                 if let Some(running) = &other.running
-                    && let Some((known, _)) = running.engine.record_and_status(&id)
+                    && let Some((known, status)) = running.engine.record_and_status(&id)
                 {
+                    // Nobody calls a member that has said goodbye, unless it is a seed.
+                    let is_called = is_seed || status != Status::Left;
                     is_known = true;
-                    is_discoverable |= known.boot == actual.boot || known.addresses == actual.addresses;
+                    is_discoverable |= known.boot == actual.boot || (is_called && known.addresses == actual.addresses);
                 }
             }
 
-            let is_seed = node < SEEDS;
             if is_discoverable {
                 self.discoverable_since.entry(id).or_insert(cluster.now);
             } else if is_known || !is_seed {

@@ -56,7 +56,8 @@ impl Config {
 pub struct Limits {
     /// The size of the pending writes. Beyond it, edits fail as busy and peers' changes are dropped.
     pub persist_bytes: usize,
-    /// Requests waiting for a load.
+    /// Requests waiting for a load. At this number, further requests fail as busy. The engine's own work on a document,
+    /// such as a correction, cannot fail, and may still join them.
     pub waiters: usize,
     /// Concurrent reads of earlier versions; each loads a whole log.
     pub versions: usize,

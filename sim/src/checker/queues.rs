@@ -11,6 +11,8 @@ use super::{Context, Invariant};
 const OVERSHOOT_BYTES: usize = 192 << 10;
 /// Peer queues also take a push, repair answers in progress and unthrottled frames.
 const OVERSHOOT_PEER_BYTES: usize = 4 << 20;
+/// The engine's own work on a document, such as a correction, joins even a full queue of requests.
+const OVERSHOOT_WAITERS: usize = 4;
 
 /// The queue of batches that wait for the disk.
 const PERSIST: &str = "persist_bytes";
@@ -27,6 +29,7 @@ pub(crate) fn is_persist_full(queues: &[Queue]) -> bool {
 pub(crate) fn queue_max(name: &str, limit: usize) -> usize {
     let overshoot = match name {
         "orphan_bytes" => 0,
+        "waiters" => OVERSHOOT_WAITERS,
         "peer_queue_bytes" => OVERSHOOT_PEER_BYTES,
         name if name.ends_with("_bytes") => OVERSHOOT_BYTES,
         _ => 0,

@@ -189,8 +189,10 @@ impl<D: Document> Documents<D> {
     /// Like any edit, a correction beats a concurrent delete, and the next correction must then repeat that delete. It
     /// cannot wait for a request to load the content, because lists and feeds would show the document meanwhile.
     pub(crate) fn want_correction_if_revived(&mut self, key: DocKey) {
-        let record = self.cache.get(&key).and_then(|open| open.record.as_ref());
-        if let Some(id) = record.filter(|record| record.revived).map(|record| record.id.clone()) {
+        let Some(open) = self.cache.get(&key) else { return };
+        let is_revived = open.record.as_ref().is_some_and(|record| record.revived);
+        if is_revived && !open.waiters.iter().any(|waiter| matches!(waiter, Waiter::Correct)) {
+            let id = open.id.clone();
             self.push_waiter(key, &id, Waiter::Correct);
         }
     }

@@ -145,7 +145,8 @@ fn a_last_copy_is_listed_with_both_sides_of_each_conflict() {
 
     let list = leaf.client().get("/api/leaf/refused").expect(200).json();
     let values: Vec<_> = list["data"].as_array().unwrap().iter().map(|entry| entry["value"].clone()).collect();
-    assert_eq!(values, [json!({"city": "ann", "street": "ann"}), json!({"city": "bob"}), json!({"street": "bob"})]);
+    assert_eq!(values, [json!({"city": "ann", "street": "bob"}), json!({"city": "bob", "street": "ann"})]);
+    assert!(list["data"][1]["reason"].as_str().unwrap().contains("had lost a conflict"), "{list}");
 }
 
 #[test]

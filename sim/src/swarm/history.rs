@@ -178,6 +178,8 @@ pub(crate) struct ListedEdit {
     pub(crate) is_pending: bool,
     /// It holds a version of the whole document, which replaces the current one when it is applied.
     pub(crate) is_whole: bool,
+    /// It adds the losers of conflicts to a leaf's entry of a whole document.
+    pub(crate) has_only_losers: bool,
     /// The value that the entry shows, or null for a delete.
     pub(crate) value: Value,
 }

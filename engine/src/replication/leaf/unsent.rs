@@ -124,7 +124,8 @@ impl StoredDocument {
         value: &mut Value,
     ) -> Vec<[Value; 2]> {
         let Some(whole) = self.whole_log::<D>(scan) else { return Vec::new() };
-        let authors = self.own_authors(&whole, node);
+        let own_actors = whole.log.actors().filter(|actor| actor.is_of_leaf(node, &self.id));
+        let authors: BTreeSet<String> = own_actors.filter_map(Actor::node).map(|node| node.to_string()).collect();
 
         let [known, conflicts] =
             [earlier, heads].map(|heads| self.conflicts_at::<D>(&whole, heads).unwrap_or_default());
@@ -139,28 +140,11 @@ impl StoredDocument {
         further
     }
 
-    /// The edits that show what [`StoredDocument::show_losers`] leaves out of the present `value`: the losers of other
-    /// authors, and their winners against the leaf. Returns each edit as the document before and after it.
+    /// Copies of the present `value` that together show each value that has lost a conflict, whoever wrote it.
     #[doc(hidden)]
-    pub fn hidden_values_of_others<D: Document>(&self, scan: Scan<'_>, node: NodeId, value: &Value) -> Vec<[Value; 2]> {
-        let Some(whole) = self.whole_log::<D>(scan) else { return Vec::new() };
-        let authors = self.own_authors(&whole, node);
-        let conflicts = self.conflicts_at::<D>(&whole, self.heads()).unwrap_or_default();
-
-        let losers = Losers::new(&conflicts, &[], |node| !authors.contains(node));
-        let mut edits: Vec<[Value; 2]> = losers.versions(value).map(|version| [value.clone(), version]).collect();
-
-        let own_losers = Losers::new(&conflicts, &[], |node| authors.contains(node));
-        if !own_losers.winners(&conflicts, |node| !authors.contains(node)).is_empty() {
-            edits.extend(own_losers.versions(value).next().map(|shown| [shown, value.clone()]));
-        }
-        edits
-    }
-
-    /// The names under which conflicts show the leaf's values.
-    fn own_authors(&self, whole: &ScannedLog, node: NodeId) -> BTreeSet<String> {
-        let own_actors = whole.log.actors().filter(|actor| actor.is_of_leaf(node, &self.id));
-        own_actors.filter_map(Actor::node).map(|node| node.to_string()).collect()
+    pub fn versions_with_losers<D: Document>(&self, scan: Scan<'_>, value: &Value) -> Vec<Value> {
+        let conflicts = self.whole_log::<D>(scan).and_then(|whole| self.conflicts_at::<D>(&whole, self.heads()));
+        Losers::new(&conflicts.unwrap_or_default(), &[], |_| true).versions(value).collect()
     }
 
     fn conflicts_at<D: Document>(&self, whole: &ScannedLog, heads: &[ChangeHash]) -> Option<Vec<Conflict>> {

@@ -76,7 +76,7 @@ pub struct ListedEdit {
     pub(crate) ttl: Option<Duration>,
     /// No edit said anything about the deadline.
     pub(crate) keeps_deadline: bool,
-    /// Some of the edits are another author's, whose server or leaf may still deliver them.
+    /// Only its number applies it: another author may still deliver some of the edits, or they have lost a conflict.
     pub(crate) awaits_author: bool,
     /// The writes that the document held at the listing. Entries of earlier releases have none.
     pub(crate) horizon: Option<Arc<Horizon>>,

@@ -336,7 +336,8 @@ pub struct RefusedEdit {
 }
 
 impl RefusedEdit {
-    /// Whether some of the edits are another author's, whose server or leaf may still deliver them.
+    /// Whether some of the edits are another author's, whose server or leaf may still deliver them, or have lost a
+    /// conflict in a document that is listed whole. Only the entry's number applies it.
     #[must_use]
     pub const fn awaits_author(&self) -> bool {
         self.awaits_author

@@ -563,7 +563,7 @@ fn version_deleted() -> ErrorParts {
 fn awaits_author() -> ErrorParts {
     parts(
         StatusCode::CONFLICT,
-        "the entry has edits of another server or leaf, which delivers them itself if it returns",
+        "only its number applies this entry: its values have lost a conflict, or their author may still deliver them",
         "compare the entry with the document, and apply or dismiss it by its number",
     )
 }

@@ -61,7 +61,7 @@ fn check_entries(swarm: &Swarm, history: &History, end: &FinalState, verdicts: &
 /// No client deletes a lease, so an edit that arrives after the purge is listed with the whole document. If only `Renew`
 /// has created the lease, each of its versions has the field that this write puts.
 fn check_expired_entries(swarm: &Swarm, history: &History, end: &FinalState, verdicts: &mut Verdicts) {
-    for entry in end.listed.iter().filter(|entry| !entry.value.is_null()) {
+    for entry in end.listed.iter().filter(|entry| !entry.value.is_null() && !entry.has_only_losers) {
         let writes = history.writes.iter().filter(|write| entry.has_same_document(&write.step));
         let (puts, patches): (Vec<&Write>, Vec<&Write>) = writes.partition(|write| write.step.action == Verb::Renew);
         let Some(first) = puts.first() else { continue };

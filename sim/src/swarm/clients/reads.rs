@@ -168,6 +168,7 @@ pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>
             number: entry["number"].as_u64().unwrap_or_default(),
             is_pending: entry["reason"] == "pending",
             is_whole: entry["fields"].as_array().is_some_and(Vec::is_empty),
+            has_only_losers: text(&entry["reason"]).contains("had lost a conflict"),
             value: entry["value"].take(),
         });
     }

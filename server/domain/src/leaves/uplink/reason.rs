@@ -25,6 +25,8 @@ pub(crate) enum Reason {
     Conflict,
     #[error("the cluster lacked these edits of another server or leaf, which may have delivered them since")]
     OfAnotherAuthor,
+    #[error("these values had lost a conflict in the listed document, and this may be their last copy")]
+    LostConflict,
     #[error("the document was written before this server became a leaf")]
     BeforeLeaf,
     #[error("this leaf's disk has damaged the document, so its edits may be incomplete, and {0}")]

@@ -4,6 +4,7 @@
 //! repeated as such when the user applies the refused change.
 
 use std::collections::HashSet;
+use std::mem::take;
 
 use knot_engine::documents::AutomergeDocument;
 use knot_engine::transfer::{Additions, Scan, StoredDocument};
@@ -46,6 +47,9 @@ struct Edits {
     additions: Option<Additions>,
     /// The leaf's values that conflict with those of `patch`. Each needs an entry of its own.
     rivals: Vec<Self>,
+    /// The values that have lost against those of a whole document. Their entries are only applied on request, because
+    /// the cluster may hold the same conflicts.
+    losers: Vec<Self>,
 }
 
 /// A document that the leaf `node` is about to forget.
@@ -70,7 +74,8 @@ impl Discarded<'_> {
             && stored.may_have_expired::<AutomergeDocument>(scan);
         let is_whole = is_last_copy || stored.is_damaged || preserve == Preserve::WholeValue;
         let mut edits = if is_whole { self.whole_value() } else { self.unsent_edits() };
-        let rivals = edits.as_mut().map(|edits| std::mem::take(&mut edits.rivals)).unwrap_or_default();
+        let (rivals, losers) =
+            edits.as_mut().map(|edits| (take(&mut edits.rivals), take(&mut edits.losers))).unwrap_or_default();
 
         let reason = if stored.is_damaged { &Reason::Damaged(Box::new(reason.clone())) } else { reason };
         let keeps_deadline = stored.unsent_keeps_deadline::<AutomergeDocument>(scan, node);
@@ -82,22 +87,9 @@ impl Discarded<'_> {
             ..fill(RefusedChange { number, ..blank.clone() }, reason, edits)
         };
 
-        let own = [edits].into_iter().chain(rivals.into_iter().map(Some)).map(|edits| (reason, edits));
-        let others = if preserve == Preserve::WholeValue { self.hidden_values_of_others() } else { Vec::new() };
-        let others = others.into_iter().map(|edits| (&Reason::OfAnotherAuthor, Some(edits)));
-        (blank.number..).zip(own.chain(others)).map(entry).collect()
-    }
-
-    /// What other authors have written into conflicts, as far as [`Discarded::whole_value`] does not show it.
-    fn hidden_values_of_others(self) -> Vec<Edits> {
-        let Self { stored, scan, node } = self;
-        if !stored.is_live() {
-            return Vec::new();
-        }
-
-        let Some(value) = stored.intact_value::<AutomergeDocument>(scan) else { return Vec::new() };
-        let edits = stored.hidden_values_of_others::<AutomergeDocument>(scan, node, &value);
-        edits.into_iter().map(Edits::between).collect()
+        let edits = [edits].into_iter().chain(rivals.into_iter().map(Some)).map(|edits| (reason, edits));
+        let losers = losers.into_iter().map(|edits| (&Reason::LostConflict, Some(edits)));
+        (blank.number..).zip(edits.chain(losers)).map(entry).collect()
     }
 
     /// Returns `None` if the edits have deleted the document.
@@ -126,14 +118,15 @@ impl Discarded<'_> {
 
     /// All that the log still holds. Returns `None` if the document is deleted.
     fn whole_value(self) -> Option<Edits> {
-        let Self { stored, scan, node } = self;
+        let Self { stored, scan, .. } = self;
         if !stored.is_live() {
             return None;
         }
 
-        let mut value = stored.intact_value::<AutomergeDocument>(scan).unwrap_or_else(|| json!({}));
-        let rivals = stored.show_losers::<AutomergeDocument>(scan, node, [&[], stored.heads()], &mut value);
-        Some(Edits { rivals: rivals.into_iter().map(Edits::between).collect(), ..Edits::new(value.clone(), &value) })
+        let value = stored.intact_value::<AutomergeDocument>(scan).unwrap_or_else(|| json!({}));
+        let versions = stored.versions_with_losers::<AutomergeDocument>(scan, &value);
+        let losers = versions.into_iter().map(|version| Edits::between([value.clone(), version])).collect();
+        Some(Edits { losers, ..Edits::new(value.clone(), &value) })
     }
 }
 
@@ -161,7 +154,7 @@ fn fill(blank: RefusedChange, reason: &Reason, edits: Option<Edits>) -> RefusedE
         additions,
         // If the cluster has received the document before, it may hold the additions already.
         certain_until: (*reason == Reason::ReceivedBefore).then_some(0),
-        awaits_author: *reason == Reason::OfAnotherAuthor,
+        awaits_author: matches!(reason, Reason::OfAnotherAuthor | Reason::LostConflict),
         ttl: None,
         keeps_deadline: false,
         horizon: None,
@@ -171,7 +164,14 @@ fn fill(blank: RefusedChange, reason: &Reason, edits: Option<Edits>) -> RefusedE
 impl Edits {
     /// `edited` is the document after the edits.
     fn new(patch: Value, edited: &Value) -> Self {
-        Self { nulls: shared_nulls(&patch, edited), patch, inherited: None, additions: None, rivals: Vec::new() }
+        Self {
+            nulls: shared_nulls(&patch, edited),
+            patch,
+            inherited: None,
+            additions: None,
+            rivals: Vec::new(),
+            losers: Vec::new(),
+        }
     }
 
     fn between([before, after]: [Value; 2]) -> Self {

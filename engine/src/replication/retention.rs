@@ -384,9 +384,12 @@ impl<D: Document> Retained<D> {
     /// record.
     pub(crate) fn clear(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey, clearance: Clearance) {
         open.clear(store, key, clearance);
-        if self.lengths.remove(&key).is_some() {
-            store.write(meta_removal(PAST_LENGTHS, &key.0));
-        }
+
+        // If a full disk has refused an earlier attempt, only the disk still has the lengths. After a restart, they
+        // would make the changes of a later log look old.
+        self.lengths.remove(&key);
+        store.write(meta_removal(PAST_LENGTHS, &key.0));
+
         self.trim.take_if(|trim| trim.key == key);
         self.failed_trims.remove(&key);
     }

@@ -47,10 +47,10 @@ fn upgrade_one_after_another(old: &Release) {
 fn wait_until_complete_but_never_behind(servers: &[Server]) {
     let started = Instant::now();
     wait_until("all servers are complete", || {
-        let states: Vec<Value> =
-            servers.iter().map(|it| cluster::status(it)["completeness"][0]["state"].take()).collect();
-        assert!(states.iter().all(|state| state != "behind"), "{states:?}");
-        started.elapsed() > WATCHED_AFTER_UPGRADE && states.iter().all(|state| state == "complete")
+        let statuses: Vec<Value> = servers.iter().map(cluster::status).collect();
+        let states = || statuses.iter().map(|status| &status["completeness"][0]["state"]);
+        assert!(states().all(|state| state != "behind"), "{}", json!(statuses));
+        started.elapsed() > WATCHED_AFTER_UPGRADE && states().all(|state| state == "complete")
     });
 }
 

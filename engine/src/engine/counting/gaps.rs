@@ -88,7 +88,9 @@ impl<'a> Survey<'a> {
         let is_just_upgraded = upgraded_at.is_some_and(|at| now.since(at) < PROVED_AFTER_UPGRADE);
         let may_lack_only_proof = !gaps.is_empty() && self.may_lack_only_proof(scope, now);
         for gap in gaps.iter_mut().filter(|gap| gap.missing > 0) {
-            gap.is_certain = !(may_lack_only_proof || (is_just_upgraded && self.is_live(gap.member)));
+            let awaits_upgraded_data = (is_just_upgraded && self.is_live(gap.member))
+                || ((is_mixed || is_just_upgraded) && self.has_restarted_unseen(gap.member));
+            gap.is_certain = !(may_lack_only_proof || awaits_upgraded_data);
         }
         self.discount_unnumbered(&mut gaps, index);
 
@@ -304,6 +306,13 @@ impl<'a> Survey<'a> {
 
     fn counted_run(&self, record: &Record) -> Option<&Run> {
         self.table.get(RunTag::of_boot(record.boot))
+    }
+
+    /// Whether the counts of a member's new run have arrived before its record.
+    fn has_restarted_unseen(&self, node: NodeId) -> bool {
+        let Some(record) = self.peers.membership.expected_record(&node) else { return false };
+        let is_later = |run: &Run| !run.is_closed() && run.statement.incarnation.starts > record.incarnation.starts;
+        self.table.of_member(node).any(is_later)
     }
 
     fn is_live(&self, node: NodeId) -> bool {

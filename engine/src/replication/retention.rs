@@ -76,7 +76,7 @@ pub(crate) struct Retained<D> {
     is_sampling: bool,
     /// The running trim. One document is trimmed at a time.
     trim: Option<Trim<D>>,
-    /// The documents whose last trim in this run has failed. All of them have `lengths`.
+    /// The keys of failed trims since the start. Each is also in `lengths`.
     failed_trims: BTreeMap<DocKey, TrimFailure>,
     /// Documents purged by peers, awaiting a local check.
     announced: VecDeque<DocKey>,
@@ -100,12 +100,12 @@ pub(crate) struct ScopeState {
     purged: PurgedActors,
     /// Numbers the actors of this node's edits consecutively, so that a few ranges describe the purged ones.
     actors: OwnActors,
-    /// Peers whose purged actors this node may lack. Their new documents may reuse the names of purged documents.
+    /// Peers with a pending comparison of purged actors. Until it ends, their creations may reuse a purged name.
     uncompared: BTreeSet<NodeId>,
     /// The number of the latest request for a full sync, which replays and healing need. Zero before the first.
     last_sync_request: u64,
     synced: Synced,
-    /// The servers whose data this node has fetched at some time. It can confirm only their doubtful documents.
+    /// The sources of all completed fetches. This node can confirm doubtful documents only for these servers.
     sources: BTreeSet<NodeId>,
     sweep: Sweep,
 }
@@ -328,7 +328,7 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// Enters the next round in each scope whose members have all reported, and plans its sweep. Unless `has_all_data`,
+    /// Once all members of a scope have reported, enters its next round and plans the sweep. Unless `has_all_data`,
     /// this node may lack data, so it stays in its round.
     pub(crate) fn advance_rounds(&mut self, store: &mut Store, has_all_data: bool, now: Instant) {
         let position = store.index().sequence();

@@ -1,4 +1,4 @@
-//! Compares what this node has heard with what it holds.
+//! Finds the missing writes: it compares the counts that members have stated with the writes that are stored here.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const ROOT_LAG_MAX: Duration = Duration::from_secs(5);
 /// This long after an upgrade, the members have proved the data that they have brought along.
 const PROVED_AFTER_UPGRADE: Duration = Duration::from_secs(15);
 
-/// A member whose writes this node may lack.
+/// The writes of one member that are missing here, or may be.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct Gap {
     pub(in crate::engine) member: NodeId,
@@ -213,7 +213,7 @@ impl<'a> Survey<'a> {
         Some(Gap::unconfirmed(member))
     }
 
-    /// Takes into account the changes that have arrived without their numbers. They are among the missing writes, but
+    /// Subtracts the changes that have arrived without their numbers. They are among the missing writes, but
     /// nothing tells whose they are.
     fn discount_unnumbered(&self, gaps: &mut [Gap], scope: usize) {
         let unnumbered = self.table.unnumbered(scope);
@@ -244,10 +244,10 @@ impl<'a> Survey<'a> {
             return None;
         }
 
-        // A member that has left the zone has run without this node, and no longer serves what it wrote there.
+        // After a move to another zone, the member has run unobserved, and no longer serves its old zone.
         let present_zone = self.peers.membership.expected_record(&member).map(|record| ZoneHash::new(&record.zone));
         let has_moved = scope == ZONE_SCOPE && present_zone.is_some_and(|zone| zone != run.statement.zone);
-        // So has a member whose failure only other nodes have watched.
+        // A silent run was unobserved too: only other nodes saw it fail.
         Some(Gap { is_certain: has_moved || run.statement.finality == Finality::Silent, ..Gap::unconfirmed(member) })
     }
 

@@ -63,6 +63,16 @@ pub enum EngineOutput<D> {
         /// Whether all of it is stored.
         is_durable: bool,
     },
+    /// Read rows of [`Table::Changes`](crate::Table::Changes), and answer as for [`Output::Load`]. It occurs only after
+    /// [`Engine::load_in_groups`](crate::Engine::load_in_groups).
+    #[doc(hidden)]
+    #[non_exhaustive]
+    LoadDocuments {
+        /// Identifies the answer.
+        load: LoadId,
+        /// What to read.
+        query: crate::storage::DocumentsQuery,
+    },
     /// A message for the operators' log.
     Notice(Notice),
     /// A live member ignores datagrams at this address. If the name has several IP addresses, use the next one.
@@ -203,6 +213,20 @@ impl EditRequest {
     pub fn new(document: DocumentId, edit: Edit) -> Self {
         Self { document, edit, precondition: Precondition::default(), replicas: 0, timeout: Duration::ZERO }
     }
+}
+
+/// The input of [`Engine::put_all`](crate::Engine::put_all): an [`EditRequest`] with [`Edit::Put`] for each document.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct PutAll {
+    /// The documents and their values.
+    pub creations: crate::documents::Creations,
+    /// Whether each edit has the precondition that its document does not exist.
+    pub only_creates: bool,
+    /// See [`EditRequest::replicas`].
+    pub replicas: usize,
+    /// See [`EditRequest::timeout`].
+    pub timeout: Duration,
 }
 
 /// What an edit records besides its [`EditRequest`]. The default records nothing.

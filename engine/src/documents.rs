@@ -66,9 +66,11 @@ use bytes::Bytes;
 use serde_json::Value;
 
 #[doc(hidden)]
+pub use self::automerge::creations::Creations;
+#[doc(hidden)]
 pub use self::automerge::replay::branch::Branch;
 pub use self::automerge::{AutomergeDocument, Plan};
-pub(crate) use self::automerge::{KEY_RECORD_OPS, replay};
+pub(crate) use self::automerge::{KEY_RECORD_OPS, creations, replay};
 pub use self::editor::Editor;
 pub use self::gate::{Cut, DeadlineEffect, Judgement, Log, OPERATION_COUNTER_MAX, judge};
 pub(crate) use self::id::scope_index;
@@ -533,6 +535,10 @@ pub enum NotApplied {
 pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// Whether [`Document::compact`] is implemented.
     const COMPACTS: bool = false;
+
+    /// Whether the changes are those of [`AutomergeDocument`], so that [`Creations`] can write and check a first one.
+    #[doc(hidden)]
+    const TAKES_CREATIONS: bool = false;
     /// Applying verified changes of this many bytes costs less than passing them to another thread.
     #[doc(hidden)]
     const QUICK_BYTES_MAX: usize = 32 << 10;

@@ -112,7 +112,7 @@ use self::releases::ClusterAbilities;
 use self::repair::Repair;
 use self::retention::Retainer;
 use self::sessions::Sessions;
-use crate::api::{EngineOutput, Event, Output, SessionEvent, StorageEvent};
+use crate::api::{EngineOutput, Event, LoadId, Output, SessionEvent, StorageEvent};
 use crate::config::{Config, FULL_BACKOFF};
 use crate::documents::Document;
 use crate::drain;
@@ -123,7 +123,7 @@ use crate::replication::{Flush, Outgoing, Replica, Verdict};
 use crate::retention::Notice;
 use crate::seal::Datagrams;
 use crate::stats::Stats;
-use crate::storage::Table;
+use crate::storage::{DocumentsQuery, Table};
 use crate::time::Instant;
 use crate::wire::Frame;
 
@@ -202,6 +202,8 @@ pub struct Engine<D> {
     // What all parts write to.
     ids: IdCounters,
     outputs: VecDeque<Output<D>>,
+    /// The loads that [`Output`] has no variant for.
+    document_loads: VecDeque<(LoadId, DocumentsQuery)>,
     stats: Stats,
 }
 
@@ -260,6 +262,13 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
+    /// Tells that the driver answers [`EngineOutput::LoadDocuments`]. A new peer can then fetch a scope in the order in
+    /// which it was written.
+    #[doc(hidden)]
+    pub const fn load_in_groups(&mut self) {
+        self.replica.load_in_groups();
+    }
+
     /// Restores a corrupt record from memory or from peers.
     #[inline(never)]
     pub fn handle_damage(&mut self, table: Table, key: &[u8], now: Instant) {
@@ -294,6 +303,9 @@ impl<D: Document> Engine<D> {
     pub fn poll(&mut self) -> Option<EngineOutput<D>> {
         if let Some(output) = self.poll_output() {
             return Some(EngineOutput::Perform(output));
+        }
+        if let Some((load, query)) = self.document_loads.pop_front() {
+            return Some(EngineOutput::LoadDocuments { load, query });
         }
         if let Some((transfer, is_durable)) = self.poll_transfer() {
             return Some(EngineOutput::TransferEnded { transfer, is_durable });

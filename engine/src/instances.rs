@@ -36,6 +36,7 @@ fn name_methods<D: Document>() {
         Engine::<D>::cover as *const (),
         Engine::<D>::dismiss as *const (),
         Engine::<D>::edit_with as *const (),
+        Engine::<D>::edited_since as *const (),
         Engine::<D>::expire_documents as *const (),
         Engine::<D>::force_leave as *const (),
         Engine::<D>::give_up_zone as *const (),
@@ -58,6 +59,7 @@ fn name_methods<D: Document>() {
         Engine::<D>::poll as *const (),
         Engine::<D>::poll_deadline as *const (),
         Engine::<D>::poll_output as *const (),
+        Engine::<D>::put_all as *const (),
         Engine::<D>::queues as *const (),
         Engine::<D>::read_with as *const (),
         Engine::<D>::remove_held as *const (),
@@ -71,6 +73,7 @@ fn name_methods<D: Document>() {
         Engine::<D>::switch_to_circuit as *const (),
         Engine::<D>::transfer as *const (),
         Engine::<D>::version as *const (),
+        Engine::<D>::visit_names as *const (),
         EngineBuilder::<D>::build as *const (),
         Job::<D>::run as *const (),
     ]);

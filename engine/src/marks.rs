@@ -208,8 +208,8 @@ marks! {
 #[doc(hidden)]
 pub const RECOVERY: &[Mark] = MARKS.split_at(place("late change replayed") as usize).1;
 
-/// The marks of expiry, retention and long branches. Only the [`Listener`] sees them, so a search can aim at them,
-/// and the plain campaigns of the engine need not reach them.
+/// The marks of expiry, retention, long branches and new documents. Only the [`Listener`] sees them, so a search can aim
+/// at them, and the plain campaigns of the engine need not reach them.
 #[doc(hidden)]
 pub const UPKEEP: &[Mark] = &[
     // Expiry
@@ -238,6 +238,17 @@ pub const UPKEEP: &[Mark] = &[
     Mark { name: "checkpoint resumed", why: "a load begins at a checkpoint only if that belongs to the log" },
     Mark { name: "version was dropped", why: "a load starts again for a version that its checkpoint lacks" },
     Mark { name: "trim made a checkpoint", why: "a trim passes long branches with one page in memory" },
+    // New documents
+    Mark { name: "created in a group", why: "many documents share one buffer and one completion" },
+    Mark { name: "created beside an ordinary edit", why: "a known name leaves its group for the general path" },
+    Mark { name: "creation stored unopened", why: "a peer's first change is checked without its document" },
+    Mark {
+        name: "opened while being created",
+        why: "a request waits for a document that is neither open nor in the index",
+    },
+    Mark { name: "window checked by a job", why: "later frames overtake a window" },
+    Mark { name: "feed fetched", why: "a new node fetches a scope in the order of its peer" },
+    Mark { name: "feed cut within a page", why: "a window ends within a document of the feed" },
     // Newcomers and returns
     Mark { name: "first fetch begun", why: "a restart does not end the first sync" },
     Mark { name: "first sync ended", why: "a server stores its members before it is done" },

@@ -40,6 +40,9 @@
 //! *trial*. A change that fails the gate or its trial is quarantined: it stays in the log, but has no effect on the
 //! value.
 //!
+//! A small new document takes none of these steps, on its author or on a peer. `replica::creations` writes its rows
+//! without opening it.
+//!
 //! # One read
 //!
 //! 1. The driver looks for the [stored value](store::value). If there is one, that is the answer, and the replica takes
@@ -114,9 +117,11 @@ pub use self::leaf::export::{Export, Holding};
 pub use self::leaf::shared::{SharedHistory, SharedLog};
 pub(crate) use self::open::queue::QueuedEdit;
 pub use self::readers::automerge_file::{AutomergeFile, HistoryOmission};
+pub(crate) use self::readers::feed::FeedRequest;
 pub use self::readers::stored_document::{Scan, StoredDocument, Unsent};
 pub use self::rebase::{BasedEdit, Continuation, Preview, Rebase, Rebased};
 pub(crate) use self::replica::counts::CountRows;
+pub(crate) use self::replica::creations::SharedEdit;
 pub use self::replica::job::{Job, Verdict};
 pub use self::replica::recovered::Recovered;
 pub(crate) use self::replica::{Outgoing, Replica};
@@ -133,4 +138,4 @@ pub use self::store::records::{Corrupt, prefix_end};
 pub(crate) use self::store::records::{DocKey, NodeRecord};
 pub(crate) use self::store::tree::FANOUT;
 pub use self::store::tree::Sum;
-pub use self::store::value::{StoredValue, ValueLocator};
+pub use self::store::value::{StoredValue, ValueLocator, ValueView};

@@ -49,3 +49,15 @@ pub struct Query {
     /// Stop once keys and values reach this size, after at least one entry.
     pub bytes_max: usize,
 }
+
+/// The changes of several documents, to read in the order of `places`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct DocumentsQuery {
+    /// The keys of the documents in [`Table::Documents`].
+    pub places: Vec<[u8; 24]>,
+    /// The number of changes to skip in the first document.
+    pub skipped_changes: u32,
+    /// Stop once keys and values reach this size, after at least one row.
+    pub bytes_max: usize,
+}

@@ -4,6 +4,7 @@ mod api;
 mod cells;
 mod certificate;
 mod commands;
+mod envelopes;
 mod foreign;
 mod formats;
 mod keys;

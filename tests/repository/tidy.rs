@@ -304,8 +304,8 @@ fn the_store_does_not_use_the_crate_of_the_spaces() {
 fn the_layers_of_a_document_import_in_one_direction() {
     const FOLDER: &str = "engine/src/documents/automerge";
     const PATH: &str = "crate::documents::automerge::";
-    const LAYERS: [&str; 9] =
-        ["format", "trees", "read", "state", "legacy", "write", "corrections", "document", "replay"];
+    const LAYERS: [&str; 10] =
+        ["format", "trees", "read", "state", "creations", "legacy", "write", "corrections", "document", "replay"];
     const REEXPORTED: [(&str, &str); 5] = [
         ("Plan", "write"),
         ("AutomergeDocument", "document"),

@@ -9,11 +9,15 @@
 
 #![deny(missing_docs)]
 
+mod flat;
+
 use std::fmt;
 
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::map::Entry;
 use serde_json::{Map, Value};
+
+pub use self::flat::{Children, Flat, Item, write_text};
 
 /// Deserializes any JSON value. If an object repeats a field, the last value counts.
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 //!
 //! # Layers
 //!
-//! Each layer is a folder, and imports only the layers before it in this table. Its module doc lists its parts and
+//! Each layer is a module, and imports only the layers before it in this table. Its module doc lists its parts and
 //! defines its terms. `docs/contribute/terms.md` has all terms on one page.
 //!
 //! | Layer | Job |
@@ -13,6 +13,7 @@
 //! | [`trees`] | holds every value that was written, and knows which change has seen which |
 //! | [`read`] | chooses among concurrent values, and gives the JSON and its conflicts |
 //! | [`state`] | builds a document's state from its snapshot and changes |
+//! | [`creations`] | writes and checks the first changes of small documents, without building a state |
 //! | [`legacy`] | reads concurrent changes of release 0.1.0 as that release did |
 //! | [`write`](mod@write) | turns a request into operations |
 //! | [`corrections`] | drafts the changes that make a request count once, although two servers have carried it out |
@@ -93,6 +94,7 @@
 //! has seen only one of the replays, [`corrections`] removes what the other leaves behind.
 
 mod corrections;
+pub(crate) mod creations;
 mod document;
 mod format;
 mod legacy;

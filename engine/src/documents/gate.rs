@@ -43,7 +43,7 @@ use crate::time::Wall;
 /// Half of Automerge's 32-bit range, beyond which it panics. Lasts seven years at ten operations per second.
 pub const OPERATION_COUNTER_MAX: u64 = 1 << 31;
 /// An `Option` would add eight bytes to each entry.
-const UNKNOWN_TIME: Wall = Wall(i64::MIN);
+pub(super) const UNKNOWN_TIME: Wall = Wall(i64::MIN);
 
 /// The verdict of [`judge`].
 #[derive(Clone, Debug, PartialEq, Eq)]

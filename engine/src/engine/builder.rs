@@ -128,6 +128,7 @@ impl<D: Document> Engine<D> {
             returning: Returning::new(now),
             ids: IdCounters::default(),
             outputs: VecDeque::new(),
+            document_loads: VecDeque::new(),
             stats: Stats::default(),
         };
 

@@ -303,6 +303,10 @@ impl Push {
         let ack = !edits.is_empty();
         let relayed_zones = if ack { Vec::new() } else { take_distant_zones(cx, &mut peers) };
 
+        if peers.is_empty() && relayed_zones.is_empty() && !ack {
+            return;
+        }
+
         let mut frames = BTreeMap::new();
         for (changes, first) in changes.into_frames() {
             let seq = cx.ids.next_seq();

@@ -36,6 +36,8 @@ pub(super) struct Abilities {
     pub(super) replays_by_key: bool,
     /// It numbers its writes, and takes typed reports.
     pub(super) counts_writes: bool,
+    /// It sends a scope in the order of its feed.
+    pub(super) serves_feed: bool,
 }
 
 /// Tells the replica which kinds of change all members understand.
@@ -92,6 +94,7 @@ impl Abilities {
             reads_kept_deadlines: release >= Release::V0_1_2,
             replays_by_key: release >= Release::V0_1_2,
             counts_writes: release >= Release::Current,
+            serves_feed: release >= Release::Current,
         }
     }
 
@@ -104,6 +107,7 @@ impl Abilities {
             reads_kept_deadlines: self.reads_kept_deadlines && other.reads_kept_deadlines,
             replays_by_key: self.replays_by_key && other.replays_by_key,
             counts_writes: self.counts_writes && other.counts_writes,
+            serves_feed: self.serves_feed && other.serves_feed,
         }
     }
 }

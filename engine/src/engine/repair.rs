@@ -14,6 +14,9 @@
 //! 6. The pull requests the changes that it lacks with `Want`, and asks for the next `Window` once the previous one is
 //!    durable.
 //!
+//! A node that lacks nearly all of a scope first fetches it in the order of the peer's change feed, and then continues
+//! with step 4.
+//!
 //! Each side pulls for itself. Pulls that fetch nothing back off exponentially.
 //!
 //! Other protocols start pulls too. Retention asks for a full sync, which always compares sums and leaves no document
@@ -72,14 +75,15 @@ use crate::config::{ROOT_MISMATCHES, ROOT_TICK};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
+use crate::marks::upkeep;
 use crate::membership::Via;
 use crate::random::Random;
-use crate::replication::{Sum, Ticket};
-use crate::sometimes;
+use crate::replication::{FeedRequest, Sum, Ticket};
 use crate::stats::Queue;
 use crate::time::{Instant, schedule_by, take_due};
 use crate::wire::hint::{Answer, Hint};
 use crate::wire::{Differences, DocumentChanges, Frame, Root};
+use crate::{knob, sometimes};
 
 /// The backoff after fruitless pulls waits for at most this many mismatches.
 const MISMATCHES_MAX: u32 = 8;
@@ -89,6 +93,9 @@ const ROOTS_MAX: usize = 2;
 const OVERTAKEN_MAX: u32 = 12;
 /// Peers are asked for their roots no more often.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
+/// A node fetches a peer's feed if the peer has this many times its documents, and [`FEED_DOCUMENTS_MIN`] more.
+const FEED_FACTOR: u64 = 16;
+const FEED_DOCUMENTS_MIN: u64 = 1_024;
 /// A shorter repair is not shown as a catch-up.
 const CATCH_UP_AFTER: Duration = Duration::from_secs(1);
 
@@ -106,6 +113,10 @@ pub(super) enum InEvent<'a> {
         session: SessionId,
     },
     SessionClosed {
+        peer: NodeId,
+    },
+    /// The peer has sent all the members that this node did not know.
+    MembersListed {
         peer: NodeId,
     },
     Roots {
@@ -277,6 +288,7 @@ impl Repair {
                 self.pulls.on_session_closed(peer);
             }
 
+            InEvent::MembersListed { peer } => self.on_members_listed(cx, peer, now),
             InEvent::Roots { peer, roots } => self.on_roots(cx, peer, roots, Via::Stream, now),
             InEvent::UnorderedRoots { peer, roots } => self.on_roots(cx, peer, roots, Via::Datagram, now),
             InEvent::Request { peer, session, request, body } => respond(cx, peer, session, request, body, now),
@@ -482,6 +494,15 @@ impl Repair {
         }
     }
 
+    /// Starts the pulls that have waited only to learn whether this zone has other members.
+    fn on_members_listed(&mut self, cx: &mut Context<'_, impl Document>, peer: NodeId, now: Instant) {
+        let Some(state) = self.peers.entry(peer, &Scope::Global) else { return };
+        let was_listed = std::mem::replace(&mut state.has_listed_members, true);
+        if !was_listed && sources::is_far(cx, peer) {
+            self.start_pulls(cx, Trigger::Report(peer), now);
+        }
+    }
+
     /// Compares roots with every peer, announces those that have changed, and starts the pulls that are due.
     fn on_tick(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         cx.replica.forget_recent(now);
@@ -648,8 +669,13 @@ impl Repair {
 
         // Hints name single documents. An empty node skips them, because it fetches whole ranges anyway.
         let may_ask = cx.sessions.abilities(session).takes_hints && cx.replica.index().root(&scope).count > 0;
-        let first =
-            if may_ask { hints::question(cx, &self.history, &scope, state, now) } else { compare_whole_scope() };
+        let first = if fetches_feed(cx, session, &scope, state) {
+            PullTask::whole_feed().collect()
+        } else if may_ask {
+            vec![hints::question(cx, &self.history, &scope, state, now)]
+        } else {
+            vec![compare_whole_scope()]
+        };
         self.pulls.begin(cx, Pull::new(peer, session, scope, Purpose::Repair, first, now));
     }
 
@@ -672,7 +698,8 @@ impl Repair {
         let near = near_peers.filter_map(|(peer, _)| documents_of(peer)).max();
         let offers = Offers { ours: cx.replica.index().root(scope).count, far, near };
 
-        match sources::choose_source(cx, &offers, cx.sessions.age(session, now)) {
+        let knows_members = self.peers.get(peer, scope).is_some_and(|state| state.has_listed_members);
+        match sources::choose_source(cx, &offers, cx.sessions.age(session, now), knows_members) {
             FetchSource::Far => false,
             FetchSource::Near { dial } => {
                 self.events.extend(dial.into_iter().map(OutEvent::Connect));
@@ -707,7 +734,9 @@ impl Repair {
             }
         }
 
-        let pull = Pull::new(peer, session, scope.clone(), Purpose::FullSync(sync), compare_whole_scope(), now);
+        let is_new = self.peers.get(peer, scope).is_some_and(|state| fetches_feed(cx, session, scope, state));
+        let first = if is_new { PullTask::whole_feed().collect() } else { vec![compare_whole_scope()] };
+        let pull = Pull::new(peer, session, scope.clone(), Purpose::FullSync(sync), first, now);
         self.pulls.begin(cx, pull);
         self.drive_pulls(cx, now);
     }
@@ -779,6 +808,10 @@ impl Repair {
 
             // The other hints are questions, and need room for a reply.
             _ if cx.is_congested(session) => return cx.stats.dropped("request of a peer that does not read"),
+            Hint::Fetch { request, part, cursor } => {
+                let wanted = FeedRequest { scope: scope.clone(), part, cursor };
+                return cx.replica.serve_feed(session, request, &wanted, cx.stats);
+            }
             // The root lacks the edits that await their replay, so it would confirm too much. The peer asks again.
             Hint::AskRoot { .. } if cx.replica.has_awaited_replay_since(now) => return,
             Hint::AskRoot { number } => Hint::Root { number, root: cx.replica.index().root(scope) },
@@ -873,6 +906,18 @@ fn ask_for_root(cx: &mut Context<'_, impl Document>, session: SessionId, scope: 
     if cx.sessions.abilities(session).takes_hints && !cx.is_congested(session) {
         cx.send_hint(session, scope, &Hint::AskRoot { number: now.as_micros() });
     }
+}
+
+/// Whether a pull should fetch all that the peer has, in the order of its feed. That sends the local documents again.
+fn fetches_feed(cx: &Context<'_, impl Document>, session: SessionId, scope: &Scope, state: &PeerScope) -> bool {
+    let ours = cx.replica.index().root(scope).count;
+    let theirs = state.theirs.map_or(0, |theirs| theirs.count);
+    let lacks_nearly_all = theirs > ours.saturating_mul(FEED_FACTOR) + knob!("feed_documents", FEED_DOCUMENTS_MIN);
+
+    // Once a node has caught up, what it lacks of a peer's count can be documents that it has purged.
+    let fetches_feed = lacks_nearly_all && !state.is_fetched && cx.sessions.abilities(session).serves_feed;
+    upkeep!("feed fetched", fetches_feed);
+    fetches_feed
 }
 
 /// The task that compares the sums under the empty key prefix.

@@ -18,10 +18,10 @@ use std::sync::Arc;
 use super::context::context;
 use super::expiry::Expirer;
 use super::{Engine, expiry};
-use crate::api::{EditId, EditOptions, EditRequest, ReadId, ReadOptions, ValueForm};
+use crate::api::{EditId, EditOptions, EditRequest, EtagMatch, Precondition, PutAll, ReadId, ReadOptions, ValueForm};
 use crate::documents::{Document, DocumentId, Edit, Ttl};
 use crate::identity::ChangeHash;
-use crate::replication::QueuedEdit;
+use crate::replication::{QueuedEdit, SharedEdit};
 use crate::time::{Instant, Wall};
 use crate::transfer::BasedEdit;
 
@@ -33,6 +33,43 @@ impl<D: Document> Engine<D> {
         assert!(!Expirer::owns(id), "the ids of clients and of expiry never meet");
         self.stats.edits += 1;
 
+        let clock = self.prepare_deadline(&options, matches!(request.edit, Edit::Delete), now);
+        self.queue_edit(QueuedEdit { id, request: Arc::new(request), options, wall, clock }, now);
+        self.settle(now);
+        id
+    }
+
+    /// Like [`Engine::edit_with`] for each of the documents, in order. Returns the id of the first edit, and the others
+    /// have the following numbers.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn put_all(&mut self, request: PutAll, options: &EditOptions, wall: Wall, now: Instant) -> EditId {
+        let PutAll { mut creations, only_creates, replicas, timeout } = request;
+        let first = EditId(self.ids.next_request());
+        for _ in 1..creations.len() {
+            self.ids.next_request();
+        }
+        self.stats.edits += creations.len() as u64;
+
+        let clock = self.prepare_deadline(options, false, now);
+        let shared = SharedEdit { first, options, only_creates, replicas, timeout, wall, clock };
+        for index in self.replica.create_all(&creations, shared, now) {
+            let (document, edit) = creations.take_edit(index);
+            let precondition = Precondition { if_match: None, if_none_match: only_creates.then_some(EtagMatch::Any) };
+            let request = Arc::new(EditRequest { document, edit, precondition, replicas, timeout });
+            self.queue_edit(
+                QueuedEdit { id: shared.id_of(index), request, options: options.clone(), wall, clock },
+                now,
+            );
+        }
+
+        self.settle(now);
+        first
+    }
+
+    /// Finds out what an edit may record about its deadline. Returns the time on which most members agree, if the edit
+    /// needs it.
+    fn prepare_deadline(&mut self, options: &EditOptions, is_delete: bool, now: Instant) -> Option<Wall> {
         // Deadlines use the wall clock only if most members agree with it. Checking that visits every member, so an
         // edit that cannot involve a deadline skips it.
         let may_expire = match options.ttl {
@@ -42,21 +79,21 @@ impl<D: Document> Engine<D> {
         };
         let agreed_wall = if may_expire { self.membership.agreed_wall(now) } else { None };
 
-        let keeps_deadline = matches!(options.ttl, Ttl::Keep | Ttl::IfNew(_)) && !matches!(request.edit, Edit::Delete);
-        if keeps_deadline || options.key.is_some() {
+        if keeps_deadline(options, is_delete) || options.key.is_some() {
             // Not every release reads a change which says that it keeps the deadline, as the record of a key does too.
             self.abilities.handle_edit(&mut context!(self), now);
         }
+        agreed_wall
+    }
 
-        let edit = QueuedEdit { id, request: Arc::new(request), options, wall, clock: agreed_wall };
+    fn queue_edit(&mut self, edit: QueuedEdit, now: Instant) {
+        let keeps_deadline = keeps_deadline(&edit.options, matches!(edit.request.edit, Edit::Delete));
         if keeps_deadline && self.replica.is_overdue(&edit.request.document, now) {
             // The edit would inherit a deadline that has passed. Expiry may delay it, to delete the document first.
             self.run_expiry(expiry::InEvent::OverdueEdit(Box::new(edit)), now);
         } else {
             self.replica.edit(edit, now, &mut self.stats);
         }
-        self.settle(now);
-        id
     }
 
     /// Prepares an edit for [`StoredDocument::rebase`](crate::transfer::StoredDocument::rebase).
@@ -113,4 +150,8 @@ impl<D: Document> Engine<D> {
         self.settle(now);
         id
     }
+}
+
+const fn keeps_deadline(options: &EditOptions, is_delete: bool) -> bool {
+    matches!(options.ttl, Ttl::Keep | Ttl::IfNew(_)) && !is_delete
 }

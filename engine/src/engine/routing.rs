@@ -23,6 +23,7 @@ use crate::replication::{DurableEdit, Effect, Origin, Ticket};
 use crate::sometimes;
 use crate::time::Instant;
 use crate::wire::counts::{Counts, WriteNumber};
+use crate::wire::hint::Hint;
 use crate::wire::history::{HistoryMessage, Progress, TreeReport};
 use crate::wire::{DocumentChanges, Frame, Incoming, Packet, Root, count_changes};
 
@@ -130,6 +131,12 @@ impl<D: Document> Engine<D> {
     pub(super) fn on_peer_message(&mut self, session: SessionId, peer: NodeId, incoming: Incoming, now: Instant) {
         match incoming {
             Incoming::Frame(frame, first) => self.on_peer_frame(session, peer, frame, first, now),
+            // As for `Frame::Want` below.
+            Incoming::Hint(scope, Hint::Fetch { .. })
+                if self.retainer.witnesses().withholds_scope(&context!(self), peer, &scope) =>
+            {
+                self.stats.dropped("request of a stranger for doubtful documents");
+            }
             Incoming::Hint(scope, hint) => self.run_repair(repair::InEvent::Hint { peer, session, scope, hint }, now),
             Incoming::Counts(message) => {
                 self.run_counting(counting::InEvent::Message { peer, via: Via::Stream, message }, now);
@@ -174,7 +181,11 @@ impl<D: Document> Engine<D> {
         match frame {
             Frame::Membership(message, roots) => {
                 self.on_session_roots(peer, roots, now);
+                let ends_list = message.ends_sync();
                 self.membership.handle_message(peer, Via::Stream, message, now);
+                if ends_list {
+                    self.run_repair(repair::InEvent::MembersListed { peer }, now);
+                }
             }
             Frame::Push { seq, ack, changes } => {
                 let owed = OwedAck { session, seq, forwarded_as: None };
@@ -284,6 +295,7 @@ impl<D: Document> Engine<D> {
     pub(super) fn on_effect(&mut self, effect: Effect, now: Instant) {
         match effect {
             Effect::Load { load, query } => self.outputs.push_back(Output::Load { load, query }),
+            Effect::LoadDocuments { load, query } => self.document_loads.push_back((load, query)),
             Effect::Event(Event::Edited(id, outcome)) if Expirer::owns(id) => {
                 self.run_expiry(expiry::InEvent::Deleted(id, outcome), now);
             }

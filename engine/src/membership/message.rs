@@ -146,6 +146,14 @@ impl Standing {
 }
 
 impl Message {
+    /// Whether this is certainly the last part of a [`Message::Sync`]. Only that part can ask for an answer, and the
+    /// others are full.
+    pub(crate) fn ends_sync(&self) -> bool {
+        /// Even the largest records do not fill a part with fewer.
+        const FULL_UPDATES_MIN: usize = 8;
+        matches!(self, Self::Sync { answer, updates, .. } if *answer || updates.len() < FULL_UPDATES_MIN)
+    }
+
     /// Whether the engine attaches its root hashes.
     #[must_use]
     pub const fn carries_roots(&self) -> bool {

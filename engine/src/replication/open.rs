@@ -24,7 +24,8 @@
 //!
 //! Between two jobs, the content of a long log is in `AwaitsPage`, until storage has read the next of its [`pages`].
 //!
-//! A new document goes from `Absent` straight to `Ready`. Content is discarded, also while it is in a job, if a change
+//! A small new document is not opened at all. Any other goes from `Absent` straight to `Ready`.
+//! Content is discarded, also while it is in a job, if a change
 //! in it is quarantined in favour of another with the same actor and sequence number, or the disk refuses its batch.
 //!
 //! A *task* is maintenance of one document's rows. A [`Task`] starts only while the document is *quiet*: `Absent` or
@@ -83,19 +84,16 @@ use self::orphans::Orphans;
 use self::prepare::Prepared;
 use self::queue::{Incoming, Task, Waiter};
 use self::update::ContentUpdate;
-use self::value::ValueRow;
 use super::store::Store;
 use super::store::records::DocKey;
 use crate::config::Limits;
 use crate::documents::{Document, DocumentId, Log};
 use crate::faults::{Faults, planted};
+use crate::sometimes;
 use crate::stats::Queue;
-use crate::{knob, sometimes};
 
 /// After this many consecutive trials, requests take priority, so remote writes cannot starve them.
 const TRIALS_AWAITED_MAX: u8 = 2;
-/// A commit that creates this many documents belongs to bulk work, such as an import or a catch-up.
-const BULK_CREATIONS_MIN: usize = 64;
 
 /// The documents in memory.
 #[derive(Debug)]
@@ -378,25 +376,29 @@ impl<D: Document> Documents<D> {
         open.is_awaited()
     }
 
-    /// Call with the documents that one commit has created. If that is bulk work, they leave the cache at once.
-    ///
-    /// They would otherwise displace the documents that clients are editing. The next batch also reuses their memory
-    /// while the processor still has it cached.
-    pub(crate) fn on_created(&mut self, store: &Store, keys: &[DocKey]) {
-        if keys.len() < knob!("bulk_creations", BULK_CREATIONS_MIN) {
-            return;
-        }
+    /// Whether memory has nothing of the document, so that the index alone describes it.
+    pub(crate) fn is_closed(&self, key: &DocKey) -> bool {
+        self.cache.get(key).is_none() && self.cache.unopened.batch_of(key).is_none() && !self.orphans.has_any(key)
+    }
 
-        for key in keys {
-            // Storage has all changes of such a document, and the value that serves its reads.
-            if let Some(open) = self.cache.get(key)
-                && open.value_row == ValueRow::Current
-                && open.is_idle()
-                && open.pending_batch(store).is_none()
-            {
-                self.cache.remove(key);
-            }
-        }
+    /// Notes that the open batch creates a [closed](Documents::is_closed) document. Whatever opens it waits for that.
+    pub(crate) fn begin_creation(&mut self, store: &Store, key: DocKey) {
+        self.cache.unopened.insert(key, store.open_batch());
+    }
+
+    /// Call when that batch is durable or refused.
+    pub(crate) fn end_creation(&mut self, key: &DocKey) {
+        self.cache.unopened.remove(key);
+    }
+
+    /// Whether a pending batch creates the document without opening it.
+    pub(crate) fn is_being_created(&self, key: &DocKey) -> bool {
+        self.cache.unopened.batch_of(key).is_some()
+    }
+
+    /// Whether the document's durable record is its latest, and nothing waits that could change it.
+    pub(crate) fn is_at_rest(&self, store: &Store, key: &DocKey) -> bool {
+        self.cache.get(key).is_none_or(|open| open.is_idle() && open.pending_batch(store).is_none())
     }
 
     /// The documents with writes that are not durable yet.

@@ -14,6 +14,7 @@
 
 pub(crate) mod ancestors;
 pub(crate) mod automerge_file;
+pub(crate) mod feed;
 pub(crate) mod history;
 pub(crate) mod long_logs;
 mod missing;

@@ -6,6 +6,8 @@
 //! | Module | Routes |
 //! |---|---|
 //! | [`requests`] | what clients and peers ask, to a reader or into a document's queue |
+//! | [`arrivals`] | the changes of peers, to `creations` or into a document's queue |
+//! | [`creations`] | small new documents, into a batch without opening them |
 //! | [`steps`] | what waits in those queues, to the part that serves it |
 //! | [`changes`] | each new change, to every part that must know of it |
 //! | [`drafts`] | a change that only records an idempotency key, or replays an edit with a base, into the log |
@@ -19,10 +21,12 @@
 //!
 //! [`job`] has the jobs of all parts as one type, and [`recovered`] has what a start reads from storage.
 
+mod arrivals;
 mod causal;
 mod changes;
 mod corrections;
 pub(super) mod counts;
+pub(super) mod creations;
 mod deadlines;
 mod drafts;
 pub(crate) mod job;

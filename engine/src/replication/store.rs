@@ -33,6 +33,7 @@
 //! |---|---|
 //! | [`records`], [`meta`], [`base`], [`value`] | the formats of the rows: of documents, of the node's state, of base snapshots and of stored values |
 //! | [`decode`], [`outline`], [`paged`] | turn rows into logs and content, at once or in pages |
+//! | [`new_documents`] | writes the rows of many new documents into one buffer |
 //! | [`batch`], [`outbox`] | the writes on their way to the disk, and all else that the replica sends out |
 //! | [`index`], [`tree`], [`countdowns`] | what is durable, its digests for repair, and when each document expires |
 //! | [`recent`], [`possible_conflicts`] | which documents were pushed lately, and which may have gained a conflict |
@@ -45,6 +46,7 @@ pub(crate) mod countdowns;
 pub(crate) mod decode;
 pub(crate) mod index;
 pub(crate) mod meta;
+pub(crate) mod new_documents;
 pub(crate) mod outbox;
 pub(crate) mod outline;
 pub(crate) mod paged;
@@ -63,6 +65,7 @@ use self::base::Rank;
 use self::batch::{Batches, Completion, Flush, Origin, RecordRemoval};
 use self::index::{DocumentRecords, Index, summary};
 use self::meta::{TRIMMED, meta_write};
+use self::new_documents::NewRows;
 use self::outbox::{Effect, Outbox};
 use self::possible_conflicts::PossibleConflicts;
 use self::recent::RecentPushes;
@@ -287,6 +290,19 @@ impl Store {
         self.batches.write(write)
     }
 
+    /// Adds new documents to the open batch, with their completion.
+    pub(crate) fn write_new(&mut self, rows: NewRows, origin: Origin) {
+        let documents = rows.finish(origin == Origin::Here, |write| {
+            self.batches.write(write);
+        });
+        self.then(Completion::Created { documents, origin });
+    }
+
+    /// The batch to which writes are added now.
+    pub(crate) const fn open_batch(&self) -> BatchId {
+        self.batches.open_id()
+    }
+
     pub(crate) fn write_node(&mut self, row: Write) {
         self.batches.write_node(row);
     }
@@ -368,7 +384,7 @@ impl Store {
     pub(crate) fn on_updated(&mut self, key: DocKey, record: DocumentRecord, origin: Origin, now: Instant) {
         // Repaired changes are not being pushed, so repair must not skip them.
         if origin != Origin::Repair {
-            self.recent.insert(key, now);
+            self.recent.insert(record.sequence, now);
         }
 
         // A replaced or damaged log may lack changes that this node held before.
@@ -473,7 +489,6 @@ impl Store {
     /// Takes a document out of the index once its removal is durable. Returns whether the index had the document.
     pub(crate) fn on_removed(&mut self, key: DocKey, removal: RecordRemoval, deleted: Option<Summary>) -> bool {
         self.replacing.remove(&key);
-        self.recent.remove(&key);
 
         let id = self.index.id(&key);
         match removal {
@@ -539,9 +554,10 @@ impl Store {
         self.index.set_base(key, base)
     }
 
-    /// Whether the document was pushed within `window`.
+    /// Whether the document's latest update was pushed within `window`.
     pub(crate) fn is_recent(&self, key: &DocKey, now: Instant, window: Duration) -> bool {
-        self.recent.get(key).is_some_and(|at| now.since(at) < window)
+        let pushed_at = self.index.sequence_of(key).and_then(|sequence| self.recent.get(sequence));
+        pushed_at.is_some_and(|at| now.since(at) < window)
     }
 
     pub(crate) fn forget_recent(&mut self, now: Instant) {

@@ -35,6 +35,16 @@ pub(crate) enum Hint {
     Root { number: u64, root: Sum },
     /// Asks the responder to keep each later page of changes on this session to about this size. It has no answer.
     LimitWindows { bytes: u32 },
+    /// Asks for the next window of the documents in a part of the responder's feed. It needs wire version 3. The answer
+    /// is a [`Frame::Window`](super::Frame::Window), whose `next` is the `cursor` of the following request.
+    Fetch { request: u32, part: FeedPart, cursor: Option<Bytes> },
+}
+
+/// One of `count` equal parts of a feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FeedPart {
+    pub(crate) index: u8,
+    pub(crate) count: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

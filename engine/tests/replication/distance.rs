@@ -305,7 +305,7 @@ fn a_slow_link_carries_the_data_once_even_if_a_frame_takes_long_or_the_transfer_
         link(&mut cluster).bytes_per_second = Some(125_000);
         cluster.start(3, Disk::new());
         if is_interrupted {
-            cluster.run(9_000);
+            cluster.run(8_000);
             cluster.restart(3);
         }
         run_until_equal(&mut cluster);

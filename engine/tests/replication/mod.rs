@@ -6,6 +6,7 @@ mod branches;
 mod circuits;
 mod completeness;
 mod counts;
+mod creations;
 mod damaged;
 mod defaults;
 mod displaced;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::displaced::{first, push, twice};
 
-fn keeping<D: Document>(disk: Disk) -> TestNode<D> {
+pub(super) fn keeping<D: Document>(disk: Disk) -> TestNode<D> {
     let mut node = TestNode::numbered(1, "au", disk, Limits::default());
     node.engine.keep_values();
     node.settle();
@@ -75,7 +75,7 @@ fn an_edit_stores_its_value_in_its_batch_and_a_delete_removes_it() {
 #[test]
 fn documents_that_are_created_in_bulk_leave_the_cache_to_others() {
     let mut node = keeping::<AutomergeDocument>(Disk::new());
-    node.put(&ada(), json!({"n": 1}));
+    node.write(&ada(), 2);
     let cached = node.engine.caches().map(|cache| cache.depth);
 
     let documents: Vec<DocumentId> = (0..128).map(|number| id(Scope::Global, &format!("k{number}"))).collect();

@@ -10,6 +10,9 @@ use crate::documents::REPLICAS_MAX;
 
 /// The media type of the response, and of a request that consists of [`BulkRecord`]s.
 pub const JSON_LINES: &str = "application/x-ndjson";
+/// With this media type in `Accept`, a list has the lines of an export, followed by a page without documents.
+#[doc(hidden)]
+pub const EXPORT_LINES: &str = "application/vnd.knot.export+jsonl";
 
 /// Bulk write options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -10,10 +10,13 @@
 //! | `input` | buffers the chunks, decodes UTF-16 and counts lines |
 //! | `values` or `csv` | splits the text into records |
 //! | `entries` | finds the key and the document of each record |
+//!
+//! A caller that needs no [`Value`] can take the lines of an export from `envelope`, which parses nothing.
 
 mod column;
 mod csv;
 mod entries;
+mod envelope;
 mod foreign;
 mod input;
 mod keys;
@@ -32,6 +35,8 @@ use serde_json::Value;
 pub use self::column::Decimal;
 use self::csv::Csv;
 use self::entries::{Container, Entries};
+#[doc(hidden)]
+pub use self::envelope::Envelope;
 pub use self::input::Problem;
 use self::input::{Input, RECORD_BYTES_MAX, RawRecord};
 use self::values::Values;
@@ -217,6 +222,26 @@ impl Parser {
 
         let entry = value.and_then(|value| self.entries.handle_record(line, value, container));
         Ok(Some(Record { line, bytes, entry }))
+    }
+
+    /// Takes the next record without parsing it, if it is a complete line in the form of the last parsed envelope.
+    /// Otherwise call [`Parser::poll_record`].
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn poll_envelope(&mut self) -> Option<Envelope<'_>> {
+        let Some(Syntax::Json(values)) = &mut self.syntax else { return None };
+        let bytes = values.peek_line(&mut self.input)?;
+        let line = self.input.line();
+
+        let (key, value) = self.entries.handle_line(line, &self.input.rest()[..bytes])?;
+        let (key_bytes, value_bytes) = (key.len(), value.len());
+        let text = self.input.take_line(bytes);
+
+        // The line ends with the key, the name of the field `value`, the document and a brace.
+        let (before, value) = text[..bytes - 1].split_at(bytes - 1 - value_bytes);
+        let key = &before[..before.len() - br#"","value":"#.len()];
+        let key = str::from_utf8(&key[key.len() - key_bytes..]).ok()?;
+        Some(Envelope { line, text, source: self.entries.envelope_source(), key, value })
     }
 
     /// The guesses made about the input, what it lacks or keeps in a foreign form, and the keys that repeat.

@@ -12,6 +12,8 @@ use std::borrow::Cow;
 use std::fmt;
 
 use knot_json::Checks;
+#[doc(hidden)]
+pub use knot_json::{Flat, write_text};
 use knot_node::text;
 use serde_json::Value;
 
@@ -52,6 +54,16 @@ pub fn parse(text: &str) -> Result<Value, JsonError> {
         Some(loss) => explain::loss(text, &error, &loss, &checks.path),
         None => explain::syntax(text, &error),
     })
+}
+
+/// Parses an object in UTF-8 into `flat`. Returns false for any other input, and [`read`] then tells what is wrong.
+#[doc(hidden)]
+#[inline(never)]
+pub fn read_flat(bytes: &[u8], flat: &mut Flat) -> bool {
+    let Ok(text) = str::from_utf8(bytes) else { return false };
+    let mut checks = LossChecks { floats: Floats::new(text), loss: None, path: Vec::new() };
+    let mut deserializer = serde_json::Deserializer::from_str(text);
+    flat.read(&mut deserializer, &mut checks) && deserializer.end().is_ok()
 }
 
 /// Valid JSON that parsing would alter.

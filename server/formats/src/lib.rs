@@ -5,6 +5,8 @@
 #![deny(missing_docs)]
 
 pub mod differences;
+#[doc(hidden)]
+pub mod export;
 pub mod import;
 pub mod json;
 pub mod names;

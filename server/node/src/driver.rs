@@ -79,7 +79,7 @@ use knot_engine::seal::{KeyId, KeyRing};
 use knot_engine::session::{self, Role};
 use knot_engine::{
     Address, BatchId, ClusterId, DocumentView, EngineOutput, Event, HistoryEntry, Instant, LoadId, MemberChange,
-    NodeId, Output, PeerIdentity, Query, ReadError, ReadId, ReviewError, Reviewed, Seed, SessionEvent, SessionId, Step,
+    NodeId, Output, PeerIdentity, ReadError, ReadId, ReviewError, Reviewed, Seed, SessionEvent, SessionId, Step,
     StorageEvent, VersionView, Write,
 };
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -91,6 +91,7 @@ pub(crate) use self::environment::{Environment, RealMachine};
 use self::environment::{FrameTap, Startup, Workers};
 use self::input::Input;
 use self::leaving::Leaving;
+use self::loader::LoadQuery;
 use self::observers::Observers;
 use self::opening::StreamOpener;
 use self::pacing::Pacing;
@@ -211,7 +212,7 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(
-        engine: ServerEngine,
+        mut engine: ServerEngine,
         resources: Resources,
         environment: &dyn Environment,
         time_zero: tokio::time::Instant,
@@ -219,6 +220,7 @@ impl Driver {
         queues: DriverQueues,
         feed: broadcast::Sender<knot_engine::Summary>,
     ) -> std::io::Result<Self> {
+        engine.load_in_groups();
         let (inputs, input_receiver) = mpsc::channel(INPUTS_MAX);
         let persistent = PersistentState::restore(&*resources.storage);
         let startup = Startup { engine: &engine, resources: &resources, inputs: &inputs };
@@ -676,7 +678,7 @@ impl Driver {
 
         let now = self.now();
         self.queues.count_request();
-        for _ in &group.requests {
+        for _ in 0..group.edits.len() {
             self.pacing.handle_edit(now);
         }
         sometimes!("edits grouped");
@@ -696,6 +698,7 @@ impl Driver {
                 EngineOutput::TransferEnded { transfer, is_durable, .. } => {
                     reply(self.transfers.remove(&transfer), is_durable)
                 }
+                EngineOutput::LoadDocuments { load, query, .. } => self.load(load, LoadQuery::Documents(query)),
                 EngineOutput::Notice(notice) => self.log.notice(&notice),
                 EngineOutput::Unanswered(address) => self.resolver.try_another(&address),
                 _ => {}
@@ -737,7 +740,7 @@ impl Driver {
             }
 
             Output::Persist { batch, epoch, writes, .. } => self.persist(batch, epoch, writes),
-            Output::Load { load, query } => self.load(load, query),
+            Output::Load { load, query } => self.load(load, LoadQuery::Range(query)),
             Output::Verify(job) => self.verify(job),
             Output::Event(event) => self.on_event(event),
         }
@@ -785,7 +788,7 @@ impl Driver {
         self.streams.send(session, frame, &mut self.engine, now);
     }
 
-    fn load(&mut self, load: LoadId, query: Query) {
+    fn load(&mut self, load: LoadId, query: LoadQuery) {
         if let Some(event) = self.workers.load(load, query) {
             self.on_input(Input::Storage(event));
         }

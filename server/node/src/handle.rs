@@ -46,7 +46,7 @@ mod values;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -56,8 +56,8 @@ use knot_engine::membership::Status;
 use knot_engine::seal::KeyRing;
 use knot_engine::transfer::{Scan, Transfer};
 use knot_engine::{
-    ChangeHash, DocumentView, EditError, EditOptions, EditRequest, Edited, Engine, HistoryEntry, NodeId, ReadError,
-    ReadOptions, Review, ReviewError, Reviewed, StoredValue, Summary, ValueForm, VersionView,
+    ChangeHash, DocumentView, EditError, EditOptions, EditRequest, Edited, Engine, HistoryEntry, NodeId, PutAll,
+    ReadError, ReadOptions, Review, ReviewError, Reviewed, StoredValue, Summary, ValueForm, VersionView,
 };
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast, mpsc, oneshot, watch};
 
@@ -73,7 +73,7 @@ pub(crate) use self::edits::{EditAnswer, SingleEdit};
 #[doc(hidden)]
 pub use self::edits::{Submission, Submitted};
 use self::groups::BulkWindow;
-pub(crate) use self::groups::EditGroup;
+pub(crate) use self::groups::{EditGroup, GroupEdits};
 pub use self::groups::{GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
 pub use self::positions::{Position, Runs};
 use self::queues::Channels;
@@ -87,7 +87,7 @@ use self::values::StoredValues;
 pub(crate) use self::values::ValuePublisher;
 use crate::links::Links;
 use crate::netcheck::Netcheck;
-use crate::storage::{Storage, StoreStats};
+use crate::storage::{Place, Storage, StoreStats};
 use crate::transitions::Transitions;
 use crate::tunnels::{Tunnel, TunnelError, TunnelRouter};
 
@@ -229,7 +229,21 @@ impl Handle {
         requests: Vec<EditRequest>,
         bytes: usize,
     ) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
-        self.window.submit(&self.channels, options, requests, bytes).await
+        self.window.submit(&self.channels, options, GroupEdits::Requests(requests), bytes).await
+    }
+
+    /// Like [`Handle::edit_group`], for prepared PUTs.
+    #[doc(hidden)]
+    pub async fn put_group(
+        &self,
+        options: EditOptions,
+        mut puts: PutAll,
+        bytes: usize,
+    ) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
+        if !puts.only_creates {
+            puts.creations = self.stored_values.compare(&self.channels, puts.creations).await?;
+        }
+        self.window.submit(&self.channels, options, GroupEdits::Puts(puts), bytes).await
     }
 
     /// Adds `tokens` to `context`, and waits up to five seconds until this server durably holds what they cover.
@@ -287,6 +301,23 @@ impl Handle {
         ids: impl Iterator<Item = &DocumentId>,
     ) -> Result<VecDeque<Option<DocumentJson>>, Stopped> {
         self.stored_values.serve(&self.channels, ids).await
+    }
+
+    /// Passes the stored JSON of the first of `places` to `append`, on a thread that may block, and returns `text`. It
+    /// ends before a document without a stored value, and when `append` breaks.
+    #[doc(hidden)]
+    pub async fn copy_stored<T: Send + 'static>(
+        &self,
+        places: Vec<Place>,
+        mut text: T,
+        append: fn(&mut T, &[u8]) -> ControlFlow<()>,
+    ) -> Result<T, Stopped> {
+        let values = self.stored_values.clone();
+        let copy = move |_: &dyn Storage| {
+            values.serve_while(&places, |json| append(&mut text, json));
+            text
+        };
+        self.channels.with_storage(copy).await
     }
 
     /// Stores missing values until shutdown. Without it, some reads always need the engine.

@@ -55,6 +55,8 @@ mod tree;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+#[doc(hidden)]
+pub use knot_engine::storage::DocumentsQuery;
 pub use knot_engine::storage::{Query, Table, Write};
 
 pub use self::check::{FolderState, check_folder, check_writable, inspect_folder};
@@ -82,6 +84,8 @@ pub use self::segments::{SegmentFile, SegmentFolder};
 pub use self::stats::{StoreStats, SyncTimes};
 pub(crate) use self::store::salvage_flag;
 pub use self::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup, for_each_row, read_meta};
+#[doc(hidden)]
+pub use self::store::{ValueRows, ValueVisitor};
 pub use self::tree::{CACHE_BYTES, RedbStorage, salvage};
 #[expect(deprecated, reason = "keeps a released name at its path")]
 pub use crate::compat::downgrade;

@@ -18,8 +18,13 @@ pub(super) fn print(line: impl Display) -> Result<(), CliError> {
 
 /// For a command whose only work is its output. Fails with [`CliError::Unread`] if the reader has gone.
 pub(super) fn print_streamed(line: impl Display) -> Result<(), CliError> {
+    print_bytes(format!("{line}\n").as_bytes())
+}
+
+/// Like [`print_streamed`], for any number of whole lines.
+pub(super) fn print_bytes(lines: &[u8]) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{line}").and_then(|()| out.flush()).map_err(|source| {
+    out.write_all(lines).and_then(|()| out.flush()).map_err(|source| {
         let is_unread = source.kind() == ErrorKind::BrokenPipe;
         if is_unread { CliError::Unread } else { CliError::Io { what: "cannot write".to_owned(), source } }
     })

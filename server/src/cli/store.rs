@@ -18,12 +18,12 @@ use knot_api::store::StoreStatus;
 use knot_domain::accounts::{OWN_COLLECTIONS, Secret};
 use knot_domain::backup::BackupWriter;
 use knot_engine::archive::ArchiveEntry;
-use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::documents::DocumentId;
+use knot_formats::export::LineFormat;
 use serde_json::Value;
 
 use self::survey::{Doubtful, Folder, Survey};
 use super::backup::files::{failure, is_standard, write_to};
-use super::bulk::export::LineFormat;
 use super::client::{Ask, Client, ClientArgs};
 use super::error::CliError;
 use super::output::print;
@@ -200,10 +200,9 @@ fn export(to: &mut impl Write, id: &DocumentId, value: &Value) -> io::Result<()>
     if id.collection().starts_with(OWN_COLLECTIONS) {
         return Ok(());
     }
-    let zone = if let Scope::Zone(zone) = id.scope() { Some(&**zone) } else { None };
-    let mut line = String::new();
-    LineFormat::new(zone, id.collection()).append(&mut line, id.key(), &value.to_string());
-    to.write_all(line.as_bytes())
+    let mut line = Vec::new();
+    LineFormat::new(id.scope(), id.collection()).append(&mut line, id.key(), value.to_string().as_bytes());
+    to.write_all(&line)
 }
 
 fn ensure_intact(survey: &Survey) -> Result<(), CliError> {

@@ -23,7 +23,8 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("hint_updates", &[1, 4], "the updates in one page of hints"),
     knob("piece_changes", &[1, 3], "the changes in the first read of a log"),
     knob("batches_in_flight", &[1, 2], "the batches that wait for the disk"),
-    knob("bulk_creations", &[2, 4], "the creations that count as a bulk load"),
+    knob("job_documents", &[1, 3], "the documents in a window whose creations a job checks"),
+    knob("feed_documents", &[0, 2], "the documents that make a new node fetch a scope in the order of its peer"),
     knob("inline_bytes", &[0, 300], "the changes that the engine applies without a job"),
     knob("log_page_bytes", &[1, 400, 3000], "the changes that a document loads or keeps unapplied at a time"),
     knob(
@@ -55,6 +56,7 @@ pub(crate) const OF_SERVERS: &[Knob] = &[
     ),
     knob("short_log_bytes", &[1, 1000], "the log that each round of a leaf's sync reads again"),
     knob("commit_group", &[1, 2], "the batches in one commit"),
+    knob("bulk_puts", &[1, 3], "the prepared documents in one group of an import"),
     knob("inputs_at_once", &[1, 2], "the inputs of one queue in one turn"),
     knob("bulk_frame_bytes", &[1, 200], "the size from which a frame waits for the end of a turn"),
     knob("burst_edits", &[1, 2], "the edits after which pushes are grouped"),

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use knot_server::storage::{
-    JournaledStorage, Place, Query, RowVisitor, Scan, Storage, StorageError, StoreSnapshot, Table, ValueLookup, Write,
+    DocumentsQuery, JournaledStorage, Place, Query, RowVisitor, Scan, Storage, StorageError, StoreSnapshot, Table,
+    ValueLookup, ValueVisitor, Write,
 };
 
 /// Passes every call on to the real store.
@@ -72,7 +73,11 @@ impl<F: Fn(&[Write]) + Send + Sync + 'static> Storage for WatchedStorage<F> {
         self.storage.look_up_value(place, may_block)
     }
 
-    fn look_up_values(&self, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
-        self.storage.look_up_values(places, bytes_max, may_block)
+    fn visit_values(&self, places: &[Place], may_block: bool, visit: ValueVisitor<'_>) {
+        self.storage.visit_values(places, may_block, visit);
+    }
+
+    fn scan_documents(&self, query: &DocumentsQuery) -> Result<Scan, StorageError> {
+        self.storage.scan_documents(query)
     }
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use knot_engine::Table;
-use knot_server::storage::{Place, Query, Storage, ValueLookup};
+use knot_server::storage::{Place, Query, Storage, ValueLookup, ValueRows};
 
 use super::model::{LossReport, Model, Source, Verdict};
 use super::process::{Answer, Machine, Snapshot, is_in_range};
@@ -94,7 +94,15 @@ fn look_up(machine: &mut Machine, draw: &mut Draw) -> Verdict {
 
     let answer = machine.call(|store| {
         let has_values: Vec<bool> = places.iter().map(|place| store.has_value(place)).collect();
-        let lookups = store.look_up_values(&places, bytes_max, may_block);
+        let mut lookups: Vec<ValueLookup> = Vec::new();
+        let mut bytes = 0;
+        store.visit_values(&places, may_block, &mut |rows| {
+            if let ValueRows::Found { value, .. } = rows {
+                bytes += value.len();
+            }
+            lookups.push(rows.into());
+            if bytes < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
         Ok((has_values, lookups, store.has_failed() || store.damage().is_some()))
     })?;
     let Answer::Done((has_values, lookups, false)) = answer else { return Ok(()) };

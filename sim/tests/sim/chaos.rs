@@ -36,7 +36,7 @@ fn replay(name: &str, level: &str, more: &str) -> Value {
 fn a_failure_leaves_a_small_scenario_a_page_and_a_test_case() {
     let out = folder("chaos-failure");
     let plant = ["--plant", "push_before_persist"];
-    let search = ["chaos", "--seed", "1", "--only", "tiny", "--jobs", "1", "--failures", "1", "--out", path(&out)];
+    let search = ["chaos", "--seed", "2", "--only", "tiny", "--jobs", "1", "--failures", "1", "--out", path(&out)];
     let text = printed(&[&search[..], &plant].concat(), 1);
     assert!(text.lines().last().is_some_and(|verdict| verdict.starts_with("FAILED")), "{text}");
 

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
+use knot_json::Flat;
 use serde_json::Value;
 
 use crate::documents::automerge::corrections;
@@ -48,6 +49,7 @@ pub struct AutomergeDocument {
 
 impl Document for AutomergeDocument {
     const COMPACTS: bool = true;
+    const TAKES_CREATIONS: bool = true;
     const QUICK_BYTES_MAX: usize = 4 << 10;
 
     fn genesis_hash(id: &DocumentId) -> ChangeHash {
@@ -246,7 +248,9 @@ impl Document for AutomergeDocument {
     }
 
     fn first_value_of_intact(chunk: &[u8]) -> Option<Vec<u8>> {
-        single::first_json(chunk)
+        let mut json = Vec::new();
+        single::write_first_json(&Encoded::read(chunk)?, &mut Flat::default(), &mut json)?;
+        Some(json)
     }
 
     fn is_ordinary(chunk: &[u8]) -> bool {

@@ -54,7 +54,7 @@ mod rows;
 
 pub(crate) use self::by_operation::ByOperation;
 pub(crate) use self::chunk::DELETE_MESSAGE;
-pub(crate) use self::encode::{Envelope, Operations, SEQ, START_OP};
+pub(crate) use self::encode::{Envelope, FirstEnvelope, Operations, SEQ, START_OP};
 pub(crate) use self::genesis::{genesis, genesis_actor};
 pub(crate) use self::identity::Digest;
 pub(crate) use self::links::{Original, ReplayLink};
@@ -62,4 +62,4 @@ pub(crate) use self::note::{Note, OpRole, UnreadableNote, pack, unpack};
 pub(crate) use self::op::{Atom, Author, Id, Op, OpAction, OpKey, Target, author};
 pub(crate) use self::receipts::{CORRECTION, Increment, Receipt, Receipts};
 pub(crate) use self::requests::{branch_request, delete_after, direct_request};
-pub(crate) use self::rows::{Encoded, Literal, Reference, RowAction, RowKey};
+pub(crate) use self::rows::{Encoded, Literal, OpRow, OpRows, Reference, RowAction, RowKey};

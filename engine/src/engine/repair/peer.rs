@@ -58,6 +58,8 @@ pub(super) struct PeerScope {
     pub(super) postponed_comparisons: u32,
     /// Since when a pull from another zone has waited for a member that [goes first](super::deferral).
     pub(super) deferred_since: Option<Instant>,
+    /// Whether the peer has sent its list of members. Only the global scope records this.
+    pub(super) has_listed_members: bool,
 }
 
 impl PeerScopes {
@@ -109,6 +111,7 @@ impl Default for PeerScope {
             threshold: ROOT_MISMATCHES,
             postponed_comparisons: 0,
             deferred_since: None,
+            has_listed_members: false,
         }
     }
 }

@@ -143,7 +143,7 @@ impl Pulls {
 
         // A pull is created with one task, so the first document forms it.
         let first = PullTask::documents(documents.next().into_iter().collect());
-        let mut pull = Pull::new(peer, session, scope.clone(), Purpose::Check(check), first, now);
+        let mut pull = Pull::new(peer, session, scope.clone(), Purpose::Check(check), [first], now);
         pull.add_documents(documents.collect());
         self.pulls.push(pull);
     }
@@ -177,7 +177,7 @@ impl Pulls {
             }
             None if has_room => {
                 sometimes!("fetched alone");
-                self.pulls.push(Pull::new(from, session, scope, Purpose::Fetch, PullTask::documents(documents), now));
+                self.pulls.push(Pull::new(from, session, scope, Purpose::Fetch, [PullTask::documents(documents)], now));
             }
             None => {
                 // The roots still differ, so a later repair fetches the document.
@@ -281,10 +281,12 @@ impl Pulls {
         for index in 0..self.pulls.len() {
             self.send_requests(cx, index, now);
             let pull = &mut self.pulls[index];
-            if pull.is_done()
-                && let Some(hinted) = pull.hinted.take()
-                && needs_comparison(pull, hinted)
-            {
+            if !pull.is_done() {
+                continue;
+            }
+
+            let owes_comparison = std::mem::take(&mut pull.owes_comparison);
+            if owes_comparison || pull.hinted.take().is_some_and(|hinted| needs_comparison(pull, hinted)) {
                 let root_prefix = Vec::new();
                 pull.add(PullTask::Compare(root_prefix));
                 self.send_requests(cx, index, now);

@@ -84,6 +84,9 @@ pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u3
                 cx.send(session, &Frame::Compare { request, scope, prefix, sums });
             }
         }
+        PullTask::Feed { part, after } => {
+            cx.send_hint(session, &scope, &Hint::Fetch { request, part: *part, cursor: after.clone() });
+        }
         PullTask::Range { prefix, after } => {
             let wanted = Wanted::Range { scope, prefix: prefix.clone(), after: after.clone() };
             cx.send(session, &Frame::Want { request, wanted });

@@ -14,7 +14,7 @@ use crate::time::Instant;
 const ROUND_TRIP_STEP: Duration = Duration::from_millis(10);
 /// A peer with this many documents more has a bulk to offer, which is worth a short wait for a nearer peer.
 const BULK_DOCUMENTS: u64 = 256;
-/// By this age of a session, its peer should have sent the list of members.
+/// At this age of a session, a peer that has sent no list of members has none that this node lacks.
 const MEMBERS_KNOWN_AFTER: Duration = Duration::from_secs(1);
 /// From this age of a session on, a pull no longer waits for a near peer.
 const NEARER_AWAITED_FOR: Duration = Duration::from_secs(4);
@@ -58,8 +58,14 @@ pub(super) enum FetchSource {
     Near { dial: Vec<NodeId> },
 }
 
-/// Decides whether a pull from another zone should wait. `age` is that of its session.
-pub(super) fn choose_source(cx: &Context<'_, impl Document>, offers: &Offers, age: Duration) -> FetchSource {
+/// Decides whether a pull from another zone should wait. `age` is that of its session, and `knows_members` tells
+/// whether its peer has listed the members.
+pub(super) fn choose_source(
+    cx: &Context<'_, impl Document>,
+    offers: &Offers,
+    age: Duration,
+    knows_members: bool,
+) -> FetchSource {
     let is_bulk = |theirs: u64| theirs > offers.ours.saturating_add(BULK_DOCUMENTS);
     if !is_bulk(offers.far) || age >= NEARER_AWAITED_FOR {
         return FetchSource::Far;
@@ -72,7 +78,8 @@ pub(super) fn choose_source(cx: &Context<'_, impl Document>, offers: &Offers, ag
     // No member of this zone has reported. Early in the session, this node may not even know them.
     let members = cx.membership.live_in_span(&Span { from: cx.node, to: cx.node }, &cx.config.zone);
     let dial: Vec<NodeId> = members.take(NEARER_DIALED).collect();
-    if dial.is_empty() && age >= MEMBERS_KNOWN_AFTER { FetchSource::Far } else { FetchSource::Near { dial } }
+    let is_alone = dial.is_empty() && (knows_members || age >= MEMBERS_KNOWN_AFTER);
+    if is_alone { FetchSource::Far } else { FetchSource::Near { dial } }
 }
 
 /// The cap on what repairs fetch from other zones. A request is paid for when it is sent, as a full window.

@@ -40,6 +40,21 @@ impl<D: Document> Engine<D> {
         self.replica.index().list(scope, collection, prefix, after, limit)
     }
 
+    /// Like [`Engine::list`], with only the key of each document and its [place](crate::ValueLocator::place).
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn visit_names(
+        &self,
+        (scope, collection, prefix): (&Scope, &str, &str),
+        after: Option<&str>,
+        limit: usize,
+        visit: &mut dyn FnMut(&str, &[u8; 24]),
+    ) {
+        for (name, key) in self.replica.index().names(scope, collection, prefix, after).take(limit) {
+            visit(name, &key.0);
+        }
+    }
+
     /// Like [`Engine::list`], from the greatest key below `before` down.
     #[doc(hidden)]
     #[must_use]
@@ -81,6 +96,15 @@ impl<D: Document> Engine<D> {
         let changes = self.replica.index().changes_since(sequence, limit);
         planted!(self.faults, DeletesUnfed, return changes.into_iter().filter(|change| !change.deleted).collect());
         changes
+    }
+
+    /// The live documents with several changes among the first `limit` updates after `sequence`. Also returns the
+    /// sequence number of the last of those updates, if there are that many. A skipped update costs almost nothing.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline(never)]
+    pub fn edited_since(&self, sequence: u64, limit: usize) -> (Vec<Summary>, Option<u64>) {
+        self.replica.index().edited_since(sequence, limit)
     }
 
     /// The sequence numbers above `sequence` at which [`Engine::changes_since`] may report a delete in a collection.

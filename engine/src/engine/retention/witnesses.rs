@@ -66,13 +66,22 @@ impl Witnesses {
     /// Whether to ignore a request. A doubt does not replicate, so a peer on its first fetch would serve doubtful
     /// documents as if they were certain.
     pub(in crate::engine) fn withholds(&self, cx: &Context<'_, impl Document>, peer: NodeId, wanted: &Wanted) -> bool {
-        let is_withheld = |scope: &Scope| cx.replica.has_doubts(scope) && self.has_never_fetched(peer, scope);
+        let is_withheld = |scope: &Scope| self.withholds_scope(cx, peer, scope);
         match wanted {
             Wanted::Range { scope, .. } => is_withheld(scope),
             Wanted::Documents { documents, .. } => {
                 cx.scopes.iter().any(|scope| is_withheld(scope) && documents.iter().any(|(id, _)| id.scope() == scope))
             }
         }
+    }
+
+    pub(in crate::engine) fn withholds_scope(
+        &self,
+        cx: &Context<'_, impl Document>,
+        peer: NodeId,
+        scope: &Scope,
+    ) -> bool {
+        cx.replica.has_doubts(scope) && self.has_never_fetched(peer, scope)
     }
 
     /// Whether a peer [withholds](Self::withholds) a scope that this node has fetched from no other server either.

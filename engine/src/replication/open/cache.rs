@@ -12,6 +12,8 @@ use self::lru::Lru;
 use super::document::{OpenDocument, Weight};
 use crate::api::BatchId;
 use crate::documents::{Document, DocumentId};
+use crate::marks::upkeep;
+use crate::replication::store::new_documents::PendingDocuments;
 use crate::replication::store::records::DocKey;
 use crate::{knob, sometimes};
 
@@ -19,6 +21,8 @@ use crate::{knob, sometimes};
 #[derive(Debug)]
 pub(super) struct Cache<D> {
     documents: Lru<CacheEntry<D>>,
+    /// A document of this set opens with the batch that creates it, so it loads only once that is durable.
+    pub(super) unopened: PendingDocuments,
     /// Counts the calls of [`Cache::touch`].
     uses: u64,
     log_weight: usize,
@@ -54,6 +58,7 @@ impl<D: Document> Cache<D> {
     pub(super) fn new(log_weight_max: usize, content_weight_max: usize) -> Self {
         Self {
             documents: Lru::default(),
+            unopened: PendingDocuments::default(),
             uses: 0,
             log_weight: 0,
             content_weight: 0,
@@ -101,7 +106,12 @@ impl<D: Document> Cache<D> {
     /// Marks a document as the most recently used, and opens it if necessary.
     pub(super) fn touch(&mut self, key: DocKey, id: &DocumentId) -> &mut OpenDocument<D> {
         self.uses += 1;
-        let new = || CacheEntry { open: OpenDocument::new(id.clone()), used: 0, log_weight: 0, content_weight: 0 };
+        let new = || {
+            let mut open = OpenDocument::new(id.clone());
+            open.batch = self.unopened.batch_of(&key);
+            upkeep!("opened while being created", open.batch.is_some());
+            CacheEntry { open, used: 0, log_weight: 0, content_weight: 0 }
+        };
         let entry = self.documents.touch(key, new);
         entry.used = self.uses;
         &mut entry.open

@@ -89,6 +89,10 @@ impl Orphans {
         evicted
     }
 
+    pub(super) fn has_any(&self, key: &DocKey) -> bool {
+        self.waiting.contains_key(key)
+    }
+
     /// Removes a document's orphans. Returns each once per ticket, and at least once.
     pub(super) fn take(&mut self, key: &DocKey) -> Vec<(Bytes, Option<Ticket>)> {
         let mut taken = Vec::new();

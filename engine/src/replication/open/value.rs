@@ -1,12 +1,12 @@
 //! Writes and removes stored values. `docs/decisions/stored-values.md` states the laws.
 //!
-//! A *stored value* is a document's JSON on disk, which spares a read from building the document. It is computed from
-//! the content, and stored on one of three occasions:
+//! A *stored value* is a document's JSON on disk, which spares a read from building the document. It is
+//! stored on one of three occasions:
 //!
 //! | Occasion | Method |
 //! |---|---|
 //! | with a local edit, if the value is small | `value_after_edit`, then `replace_value` |
-//! | with a peer's change that creates the document | `value_after_admission`, then `replace_value` |
+//! | with a change that creates the document without opening it | `replica::creations` |
 //! | later, at the driver's request, once the document is quiet | `store_value` |
 //!
 //! Every write of an index record comes with a new value or with the removal of the old one. Batches become durable in
@@ -89,20 +89,6 @@ impl<D: Document> Documents<D> {
     fn render_if_quick(&mut self, key: &DocKey, bytes_max: usize, stats: &mut Stats) -> Option<Rendered> {
         let content = self.content(key)?;
         if is_slow_to_render(content)? { None } else { self.render(key, bytes_max, stats) }
-    }
-
-    /// The value after a peer's change, if that is the document's first one and can be verified without building the
-    /// document.
-    pub(crate) fn value_after_admission(&self, key: &DocKey, chunk: &Bytes) -> Option<Rendered> {
-        let open = self.cache.get(key)?;
-        // A queued request may be the replay of a late edit. Reads of a stored value would bypass that queue.
-        if !open.waiters.is_empty() {
-            return None;
-        }
-
-        let record = open.record.as_ref()?;
-        let is_small_creation = record.changes == 1 && record.quarantined == 0 && chunk.len() <= WITH_CHANGE_BYTES_MAX;
-        if is_small_creation { first_value::<D>(chunk) } else { None }
     }
 
     /// Adds the document's value to the open batch, without a record. No request waits for that write.

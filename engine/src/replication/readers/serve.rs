@@ -1,9 +1,10 @@
 //! The responding side of repair: sends changes in bounded windows.
 //!
 //! Each request gets one window, and a cursor if more are left. The peer repeats its request with that cursor, so the
-//! responder keeps no state between windows. There are two kinds of request:
+//! responder keeps no state between windows. There are three kinds of request:
 //!
 //! - For a range of keys, the responder loads the rows once, and sends them as they are stored.
+//! - For a part of the [feed](super::feed), it does the same for the next documents there.
 //! - For documents, the peer names the heads that it holds. Each document has up to two [steps](ServeStep). A
 //!   [`LogScan`] reads the log backwards, one page with each load, to find the changes that the peer lacks. Then the
 //!   responder loads and sends those. The cursor lists the unsent ones, so each log is scanned once.
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::feed::{FeedPage, FeedRequest};
 use super::missing::{LogScan, MissingRanges};
 use crate::documents::gate::Log;
 use crate::documents::{Document, DocumentId, Scope};
@@ -44,6 +46,8 @@ struct RepairResponse {
     current: Option<CurrentDocument>,
     /// The documents that come after it.
     left: VecDeque<RequestedDocument>,
+    /// The documents of a request for a part of the feed.
+    feed: Option<FeedPage>,
     /// The window so far, which has a size of `bytes`.
     changes: Vec<DocumentChanges>,
     bytes: usize,
@@ -97,6 +101,8 @@ pub(crate) struct RepairResponses {
     in_flight: BTreeMap<u64, RepairResponse>,
     /// The sessions whose peers have asked for smaller windows.
     window_limits: BTreeMap<SessionId, usize>,
+    /// Whether the driver can load several documents at once.
+    loads_in_groups: bool,
 }
 
 impl Cursor {
@@ -113,6 +119,7 @@ impl RepairResponse {
             request,
             current: None,
             left: VecDeque::new(),
+            feed: None,
             changes: Vec::new(),
             bytes: 0,
             window_bytes,
@@ -201,16 +208,7 @@ impl RepairResponses {
         wanted: Wanted,
         stats: &mut Stats,
     ) {
-        let in_session = self.in_flight.values().filter(|response| response.session == session).count();
-        if in_session >= store.limits().serves_per_peer {
-            sometimes!("request without room");
-            stats.dropped("repair requests without room");
-            return;
-        }
-
-        let number = store.outbox.next_number();
-        let limit = self.window_limits.get(&session).copied().unwrap_or(usize::MAX);
-        let mut response = RepairResponse::new(session, request, store.limits().window_bytes.min(limit));
+        let Some((number, mut response)) = self.begin(store, session, request, stats) else { return };
         match wanted {
             Wanted::Range { scope, prefix, after } => {
                 let query = Self::range_query(store, &scope, &prefix, after, response.window_bytes);
@@ -223,6 +221,50 @@ impl RepairResponses {
                 self.proceed(store, open, number);
             }
         }
+    }
+
+    /// Like [`RepairResponses::start`], for a part of the feed.
+    pub(crate) fn start_feed(
+        &mut self,
+        store: &mut Store,
+        session: SessionId,
+        request: u32,
+        wanted: &FeedRequest,
+        stats: &mut Stats,
+    ) {
+        // A load for each document would be slower than the ranges that the peer asks for next.
+        if !self.loads_in_groups {
+            return store.outbox.emit(Effect::Window { session, request, changes: Vec::new(), next: None });
+        }
+        let Some((number, response)) = self.begin(store, session, request, stats) else { return };
+
+        let (page, query) = FeedPage::new(store.index(), wanted, response.window_bytes);
+        self.in_flight.insert(number, RepairResponse { feed: Some(page), ..response });
+        store.outbox.load_documents(query, LoadPurpose::Serve(number));
+    }
+
+    pub(crate) const fn load_in_groups(&mut self) {
+        self.loads_in_groups = true;
+    }
+
+    /// Returns an empty response with its number, unless the session has too many.
+    fn begin(
+        &self,
+        store: &mut Store,
+        session: SessionId,
+        request: u32,
+        stats: &mut Stats,
+    ) -> Option<(u64, RepairResponse)> {
+        let in_session = self.in_flight.values().filter(|response| response.session == session).count();
+        if in_session >= store.limits().serves_per_peer {
+            sometimes!("request without room");
+            stats.dropped("repair requests without room");
+            return None;
+        }
+
+        let limit = self.window_limits.get(&session).copied().unwrap_or(usize::MAX);
+        let response = RepairResponse::new(session, request, store.limits().window_bytes.min(limit));
+        Some((store.outbox.next_number(), response))
     }
 
     /// Reads the rows of a range request that follow the cursor `after`.
@@ -290,7 +332,7 @@ impl RepairResponses {
     ) {
         let Some(response) = self.in_flight.get_mut(&number) else { return };
         match &mut response.current {
-            // Only a range request loads rows without a current document.
+            // Only a request for a range or for the feed loads rows without a current document.
             None => {
                 self.finish_range(store, number, entries, complete);
                 return;
@@ -351,18 +393,27 @@ impl RepairResponses {
         self.proceed(store, open, number);
     }
 
-    /// Sends the rows of a range request. Its cursor is the key of the last row in the window.
+    /// Sends the rows of a request for a range or for the feed. A range's cursor is the key of the window's last row.
     fn finish_range(&mut self, store: &mut Store, number: u64, entries: &[(Bytes, Bytes)], complete: bool) {
-        let Some(RepairResponse { session, request, window_bytes, .. }) = self.in_flight.remove(&number) else {
+        let Some(RepairResponse { session, request, window_bytes, feed, .. }) = self.in_flight.remove(&number) else {
             return;
         };
+        if let Some(page) = &feed {
+            store.index().prefetch(page.keys().take(entries.len()));
+        }
+
         // The load's limit has counted the keys of the rows, but a window carries the names of their documents, which
         // can be longer. With half a window of slack, all loaded rows fit unless the names are unusually long.
         let (changes, taken) = group_by_document(store, entries, window_bytes + window_bytes / 2);
         let has_more = !complete || taken < entries.len();
         sometimes!("range cut", has_more);
 
-        let next = if has_more { entries[..taken].last().map(|(key, _)| key.clone()) } else { None };
+        let last = if has_more { entries[..taken].last() } else { None };
+        let next = match (feed, last) {
+            (None, last) => last.map(|(key, _)| key.clone()),
+            (Some(page), None) => page.cursor_after_all(),
+            (Some(page), Some(last)) => page.cursor_after(last),
+        };
         store.outbox.emit(Effect::Window { session, request, changes, next });
     }
 

@@ -322,6 +322,11 @@ impl Healing {
         self.saving.iter().any(|(saved, _)| saved == key)
     }
 
+    /// Whether the document has a damage entry, or one is being saved.
+    pub(crate) fn concerns(&self, key: &DocKey) -> bool {
+        self.damaged.contains_key(key) || self.is_saving(key)
+    }
+
     pub(crate) fn is_lost(&self, key: &DocKey) -> bool {
         self.damaged.get(key).is_some_and(|damage| damage.is_lost)
     }
@@ -494,8 +499,9 @@ impl Healing {
         cx.store.then(Completion::Damage { key });
 
         // If nothing is left of a hidden document, the readers of the change feed must learn that it is gone.
-        let has_record =
-            cx.store.index().contains(&key) || cx.open.get(&key).is_some_and(|open| open.record().is_some());
+        let has_record = cx.store.index().contains(&key)
+            || cx.open.is_being_created(&key)
+            || cx.open.get(&key).is_some_and(|open| open.record().is_some());
         let hidden = self.damaged.get(&key).filter(|before| !before.is_readable);
         if !has_record
             && !will_hide

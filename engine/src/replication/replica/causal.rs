@@ -38,7 +38,7 @@ pub(super) struct AwaitedDots {
     /// found, the value is the document's index position at that time.
     sought: BTreeMap<(DocKey, [u8; 16], u64), Option<u64>>,
     /// For tokens that are being issued: a document's index position and the dots of its heads, once its log has
-    /// loaded.
+    /// loaded, or since it was created without one.
     heads: BTreeMap<DocKey, Option<(u64, Vec<Dot>)>>,
 }
 
@@ -53,18 +53,22 @@ enum Covered {
 
 impl AwaitedDots {
     fn await_heads(&mut self, key: DocKey) {
+        self.set_heads(key, None);
+    }
+
+    fn set_heads(&mut self, key: DocKey, heads: Option<(u64, Vec<Dot>)>) {
         if self.heads.len() >= AWAITED_MAX {
             self.heads.clear();
         }
-        self.heads.insert(key, None);
+        self.heads.insert(key, heads);
     }
 
     fn wants_heads(&self, key: DocKey) -> bool {
         self.heads.get(&key).is_some_and(Option::is_none)
     }
 
-    fn record_heads(&mut self, key: DocKey, position: u64, dots: Vec<Dot>) {
-        self.heads.insert(key, Some((position, dots)));
+    pub(super) fn record_heads(&mut self, key: DocKey, position: u64, dots: Vec<Dot>) {
+        self.set_heads(key, Some((position, dots)));
     }
 
     fn heads(&self, key: DocKey, position: u64) -> Option<Vec<Dot>> {

@@ -1,4 +1,4 @@
-//! The ways into a log. All end in [`Replica::append`], and all that this node writes passes `make_edit` first.
+//! The ways into the log of an open document. All end in [`Replica::append`], and all that this node writes passes `make_edit` first.
 //!
 //! | Way | Entry point | Then |
 //! |---|---|---|
@@ -135,9 +135,7 @@ impl<D: Document> Replica<D> {
             horizon: options.horizon.as_deref(),
             base: options.base.as_ref(),
         };
-        // A new document cannot be recent, which spares an import the search among all that it has just written.
-        let exists = self.open.get(&key).is_some_and(|open| open.record().is_some());
-        let source = ValueSource::Content { is_recent: exists && self.store.is_recent(&key, now, RECENT) };
+        let source = ValueSource::Content { is_recent: self.store.is_recent(&key, now, RECENT) };
         let input = EditInput { key, document: &document, edit: &edit, by, source };
         let result = self.make_checked_edit(input, &precondition, options.recreates, now, stats);
 
@@ -282,7 +280,7 @@ impl<D: Document> Replica<D> {
 
     /// Whether the change says that it keeps the deadline. Without that or a lifetime, it removes a concurrent
     /// deadline.
-    fn records_deadline_as_kept(&self, document: &DocumentId, renewal: Renewal) -> bool {
+    pub(super) fn records_deadline_as_kept(&self, document: &DocumentId, renewal: Renewal) -> bool {
         planted!(self.store.faults(), PatchRemovesDeadline, return false);
         // An earlier release would not show the editor of such a change.
         let peers_understand = self.records_kept_deadlines && !self.is_cluster_earlier;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::arrivals::Arrivals;
 use crate::api::{HistoryEntry, ReadError, VersionView};
 use crate::documents::{Document, Edit, Plan};
 use crate::replication::open::update::{ContentUpdate, DecodeLog, DecodedLog, Updated};
@@ -39,6 +40,8 @@ pub(super) enum Work<D> {
     ReadKept(u64, Box<KeptReader>, Vec<(Bytes, Bytes)>),
     /// Compares what a read has returned with these stored rows.
     Scrub(Box<Reading>, Vec<(Bytes, Bytes)>),
+    /// Checks the creations among a peer's changes.
+    Check(Box<Arrivals>),
     /// Frees a large request, which takes as long as comparing it with the document.
     Drop(Edit, Box<Plan>),
 }
@@ -61,6 +64,7 @@ pub(super) enum JobOutput<D> {
     Rebuilt(Box<Rebuild<D>>, Result<RebuildStep, NotRebuilt>),
     KeptRead(u64, KeptProgress),
     Scrubbed { differs: bool },
+    Checked(Box<Arrivals>),
     Dropped,
 }
 
@@ -82,6 +86,10 @@ impl<D: Document> Job<D> {
             }
             Work::Trim(number, trimmer, rows) => JobOutput::Trimmed(number, trimmer.read(&rows)),
             Work::Scrub(reading, rows) => JobOutput::Scrubbed { differs: reading.differs_from::<D>(&rows) },
+            Work::Check(mut arrivals) => {
+                arrivals.check();
+                JobOutput::Checked(arrivals)
+            }
             Work::Drop(edit, plan) => {
                 drop((edit, plan));
                 JobOutput::Dropped
@@ -104,7 +112,12 @@ impl<D: Document> Work<D> {
             Self::DecodeLog(decode) => decode.is_small(),
             Self::History(listing) => listing.is_small(),
             Self::Version(version) => version.is_small(),
-            Self::Trim(..) | Self::Rebuild(..) | Self::ReadKept(..) | Self::Scrub(..) | Self::Drop(..) => false,
+            Self::Trim(..)
+            | Self::Rebuild(..)
+            | Self::ReadKept(..)
+            | Self::Scrub(..)
+            | Self::Check(_)
+            | Self::Drop(..) => false,
         }
     }
 }

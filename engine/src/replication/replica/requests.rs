@@ -6,15 +6,14 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-
 use super::Replica;
-use crate::api::{EditError, EditRequest, Event, ReadError, ReadId, ReadOptions, Review, ReviewError};
-use crate::documents::{ChangeKind, Document, DocumentId, Edit, KEY_RECORD_OPS, Log};
+use crate::api::{EditError, Event, ReadError, ReadId, ReadOptions, Review, ReviewError};
+use crate::documents::{Document, DocumentId, Edit, Log};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::replication::leaf::Transfer;
-use crate::replication::open::queue::{Incoming, QueuedEdit, Task, Waiter};
+use crate::replication::open::queue::{QueuedEdit, Task, Waiter};
+use crate::replication::readers::feed::FeedRequest;
 use crate::replication::store::base;
 use crate::replication::store::batch::Origin;
 use crate::replication::store::outbox::Ticket;
@@ -30,17 +29,21 @@ const TRANSFER_SENDER: NodeId = NodeId([0; 16]);
 impl<D: Document> Replica<D> {
     /// Queues a client's edit.
     pub(crate) fn edit(&mut self, edit: QueuedEdit, now: Instant, stats: &mut Stats) {
-        if let Err(error) = self.admits_edit(&edit.request, now) {
+        if let Err(error) = self.admits_write(&edit.request.document, edit.request.edit == Edit::Delete, now) {
             return self.store.outbox.event(Event::Edited(edit.id, Err(error)));
         }
 
         let key = self.index().key(&edit.request.document);
+        if self.create(&key, &edit, now) {
+            return;
+        }
+
         let document = edit.request.document.clone();
         self.open.push_waiter(key, &document, Waiter::Edit(edit));
         self.advance(key, now, stats);
     }
 
-    fn admits_edit(&self, request: &EditRequest, now: Instant) -> Result<(), EditError> {
+    pub(super) fn admits_write(&self, document: &DocumentId, is_delete: bool, now: Instant) -> Result<(), EditError> {
         if self.is_closed {
             return Err(EditError::Left);
         }
@@ -48,11 +51,11 @@ impl<D: Document> Replica<D> {
             return Err(EditError::StorageFailed);
         }
         // The store's reserve is only for writes that lead to free space.
-        if self.store.is_backing_off(now) || (self.store.is_short_of_space() && request.edit != Edit::Delete) {
+        if self.store.is_backing_off(now) || (self.store.is_short_of_space() && !is_delete) {
             sometimes!("edit refused while full");
             return Err(EditError::DiskFull);
         }
-        if !self.store.author().holds(&request.document) {
+        if !self.store.author().holds(document) {
             return Err(EditError::NotHeldHere);
         }
 
@@ -148,6 +151,16 @@ impl<D: Document> Replica<D> {
         self.readers.responses.start(&mut self.store, &self.open, session, request, wanted, stats);
     }
 
+    /// Starts the response to a peer that fetches a part of the feed.
+    pub(crate) fn serve_feed(&mut self, session: SessionId, request: u32, wanted: &FeedRequest, stats: &mut Stats) {
+        self.readers.responses.start_feed(&mut self.store, session, request, wanted, stats);
+    }
+
+    /// Call if the driver can load several documents at once.
+    pub(crate) const fn load_in_groups(&mut self) {
+        self.readers.responses.load_in_groups();
+    }
+
     /// Limits the size of each repair response on this session.
     pub(crate) fn limit_windows(&mut self, session: SessionId, bytes: usize) {
         self.readers.responses.limit_windows(session, bytes);
@@ -174,69 +187,6 @@ impl<D: Document> Replica<D> {
 
     pub(crate) fn forget_session(&mut self, session: SessionId) {
         self.readers.responses.forget_session(session);
-    }
-
-    /// Queues a peer's changes. With a `ticket`, the engine later learns whether all of them have become durable.
-    pub(crate) fn receive(
-        &mut self,
-        from: NodeId,
-        origin: Origin,
-        changes: Vec<DocumentChanges>,
-        ticket: Option<Ticket>,
-        now: Instant,
-        stats: &mut Stats,
-    ) {
-        if let Some(ticket) = ticket {
-            // One more item keeps the delivery open until all its documents are queued.
-            let items = changes.iter().map(|document| document.changes.len()).sum::<usize>() + 1;
-            self.store.outbox.begin_delivery(ticket, items);
-        }
-
-        for DocumentChanges { document, changes } in changes {
-            if !self.may_store(&document) {
-                stats.dropped("changes not held here");
-                self.store.outbox.delivered(ticket, changes.len(), false);
-                continue;
-            }
-
-            // Changes that find no room are not acknowledged, and repair fetches them later.
-            if !self.has_room_for(&changes, now) {
-                sometimes!("changes without room");
-                stats.dropped("changes without room");
-                let is_stored = false;
-                planted!(self.store.faults(), RoomlessHeld, let is_stored = true);
-                self.store.outbox.delivered(ticket, changes.len(), is_stored);
-                continue;
-            }
-
-            let key = self.index().key(&document);
-            let incoming = changes.into_iter().map(|chunk| Incoming { chunk, ticket, from: Some(from), origin });
-            self.open.push_incoming(key, &document, incoming);
-            self.advance(key, now, stats);
-        }
-
-        // Release the extra item.
-        self.store.outbox.complete_item(ticket);
-    }
-
-    /// Whether a document that a peer names has a valid name, in a scope that this node replicates.
-    fn may_store(&self, document: &DocumentId) -> bool {
-        let is_held = self.store.author().holds(document);
-        planted!(self.store.faults(), ForeignTaken, let is_held = true);
-        let has_valid_name = document.check().is_ok();
-        planted!(self.store.faults(), NameUnchecked, let has_valid_name = true);
-        has_valid_name && is_held
-    }
-
-    /// Whether the queues and the disk can take these changes of a peer.
-    fn has_room_for(&self, changes: &[Bytes], now: Instant) -> bool {
-        let is_queue_full = self.open.incoming_bytes() >= self.store.limits().incoming_bytes;
-        if is_queue_full || self.store.is_write_queue_full() || self.store.is_failed() || self.store.is_backing_off(now)
-        {
-            return false;
-        }
-
-        !self.store.is_short_of_space() || only_delete::<D>(changes)
     }
 
     /// Runs a leaf's [`Transfer`] as a delivery with this ticket.
@@ -280,12 +230,4 @@ impl<D: Document> Replica<D> {
 
         self.receive(TRANSFER_SENDER, origin, vec![DocumentChanges { document, changes }], Some(ticket), now, stats);
     }
-}
-
-/// Whether the changes do nothing but delete their document. A delete has no operations, and neither has the change
-/// that names its editor. The record of its key may precede them.
-fn only_delete<D: Document>(changes: &[Bytes]) -> bool {
-    let Ok(headers) = changes.iter().map(D::header).collect::<Result<Vec<_>, _>>() else { return false };
-    let ends_in_delete = headers.last().is_some_and(|last| last.kind == ChangeKind::Delete);
-    headers.iter().all(|header| header.ops == 0 || (ends_in_delete && header.ops == KEY_RECORD_OPS))
 }

@@ -43,15 +43,13 @@ struct DiscardedRead {
 
 /// What the completions of durable batches leave to do, once the index has caught up with all of them.
 #[derive(Default)]
-struct FollowUps {
+pub(super) struct FollowUps {
     /// The documents to advance.
-    woken: Vec<DocKey>,
-    /// The documents that have got their first change.
-    created: Vec<DocKey>,
+    pub(super) woken: Vec<DocKey>,
     /// The changes to push.
-    authored: Vec<(DocumentId, Bytes)>,
+    pub(super) authored: Vec<(DocumentId, Bytes)>,
     /// How many changes of other nodes each scope has got.
-    received: [u64; 2],
+    pub(super) received: [u64; 2],
     /// The edits to answer.
     edits: Vec<DurableEdit>,
 }
@@ -88,11 +86,10 @@ impl<D: Document> Replica<D> {
             self.complete(done, completions.peek(), &mut follow_ups, now, stats);
         }
 
-        let FollowUps { woken, created, mut authored, received, mut edits } = follow_ups;
+        let FollowUps { woken, mut authored, received, mut edits } = follow_ups;
         for key in woken {
             self.advance(key, now, stats);
         }
-        self.open.on_created(&self.store, &created);
 
         planted!(self.store.faults(), PushBeforePersist, authored.clear());
         planted!(self.store.faults(), AckBeforePersist, edits.clear());
@@ -123,10 +120,6 @@ impl<D: Document> Replica<D> {
                     follow_ups.received[scope_index(record.id.scope())] += 1;
                 }
 
-                if record.changes == 1 {
-                    follow_ups.created.push(key);
-                }
-
                 let is_reported = !only_announces_expiry(&key, &record, next);
                 cx.store.on_updated(key, *record, origin, now);
                 if is_reported {
@@ -136,6 +129,7 @@ impl<D: Document> Replica<D> {
                     follow_ups.woken.push(key);
                 }
             }
+            Completion::Created { documents, origin } => self.on_created(documents, origin, follow_ups, now, stats),
             Completion::Edit(edit) => follow_ups.edits.push(edit),
             Completion::Absent { id, error } => cx.store.outbox.event(Event::Edited(id, Err(error))),
             Completion::Read { id, answer, .. } => cx.store.outbox.event(Event::Read(id, *answer)),
@@ -247,6 +241,11 @@ impl<D: Document> Replica<D> {
             match done {
                 Completion::Node => cx.store.outbox.emit(Effect::NodeRefused),
                 Completion::Update { .. } | Completion::Removed { .. } | Completion::Unsent => {}
+                Completion::Created { documents, .. } => {
+                    for document in documents {
+                        cx.open.end_creation(&document.key);
+                    }
+                }
                 // It waits for the next batch, because a write of its own would be refused again at once.
                 Completion::Counted(_) => cx.store.then(done),
                 Completion::Trimmed { .. } => cx.retained.abandon_trim(),
@@ -448,6 +447,10 @@ impl<D: Document> Replica<D> {
 
     /// Takes the result of a job that the driver has run, and advances its document.
     pub(crate) fn handle_verdict(&mut self, verdict: Verdict<D>, now: Instant, stats: &mut Stats) {
+        if let JobOutput::Checked(arrivals) = verdict.output {
+            return self.store_arrivals(*arrivals, now, stats);
+        }
+
         let key = verdict.key;
         self.on_verdict(verdict, stats);
         planted!(self.store.faults(), VerdictWakesNobody, return);
@@ -476,6 +479,7 @@ impl<D: Document> Replica<D> {
             JobOutput::Trimmed(number, trimmer) => {
                 self.retained.on_trim_page(&mut self.store, &mut self.open, number, trimmer, stats);
             }
+            JobOutput::Checked(_) => unreachable!("only the driver runs this job"),
             JobOutput::Dropped => {}
             JobOutput::Rebuilt(rebuild, step) => self.on_rebuilt(key, rebuild, step, stats),
             JobOutput::KeptRead(number, progress) => {

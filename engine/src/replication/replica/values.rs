@@ -4,8 +4,8 @@
 //! Recovery therefore forbids one while damage hides the document, and while requests wait for its replay. Deleted
 //! documents and system records have none either.
 //!
-//! After `keep_values`, a document gets a stored value in two ways: `value_with` supplies it for the batch of a change,
-//! and `store_value` adds it later. A peer's change that may need a correction only removes the stored value, so the
+//! After `keep_values`, a document gets a stored value in three ways: [`creations`](super::creations) or `value_with`
+//! supplies it for the batch of a change, or `store_value` adds it later. A peer's change that may need a correction only removes the stored value, so the
 //! next read goes through the engine.
 
 use bytes::Bytes;
@@ -28,7 +28,7 @@ pub(super) enum ValueSource {
     /// The document's content, which ends with this local change. If the document `is_recent`, it was pushed a moment
     /// ago and will probably change again, so only a smaller value is worth storing.
     Content { is_recent: bool },
-    /// A peer's change itself. That works only for a document's first change, which holds the whole value.
+    /// No value is stored either, because the change is a peer's and has had no trial.
     Change,
 }
 
@@ -92,7 +92,7 @@ impl<D: Document> Replica<D> {
             ValueSource::Change => {
                 planted!(self.store.faults(), StaleValue, return self.open.render(key, usize::MAX, stats));
                 planted!(self.store.faults(), UnverifiedValue, return self.unverified_value(key, chunk));
-                self.open.value_after_admission(key, chunk)
+                None
             }
         }
     }

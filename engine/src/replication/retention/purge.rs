@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 
 use super::actors::{doubt_of, end_of, flag_of, number_of, unseen_after};
 use super::{Retained, ScopeState};
-use crate::documents::{Actor, ChangeHeader, Document, Log, Scope};
+use crate::documents::{ACTOR_BYTES, Actor, ChangeHeader, Document, Log, Scope};
 use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::knob;
@@ -335,6 +335,12 @@ impl<D: Document> Retained<D> {
             return Some(actors.unused());
         }
         Some(used.unwrap_or_else(|| actors.unused()))
+    }
+
+    /// Like [`Retained::numbered_actor`] for a document that is not open, and has no changes.
+    pub(crate) fn take_new_actor(&mut self, store: &Store, scope: &Scope) -> Option<[u8; ACTOR_BYTES]> {
+        self.retention.as_ref()?;
+        Some(self.scopes.get_mut(scope)?.actors.take_unused(store.author().generation()))
     }
 
     pub(crate) fn on_actor_used(&mut self, scope: &Scope, actor: &Actor) {

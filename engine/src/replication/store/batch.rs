@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::base::Rank;
 use super::meta::{CHANGE_COUNTS, meta_write};
+use super::new_documents::NewDocument;
 use super::outbox::{DurableEdit, Ticket};
 use super::records::{DocKey, DocumentRecord};
 use crate::api::{BatchId, DocumentView, EditError, EditId, ReadError, ReadId, ReadOptions, Reviewed, Summary};
@@ -48,6 +49,8 @@ pub(crate) enum Completion {
     Node,
     /// The batch writes a document's record. `authored` is the change to push, if it is local or a leaf's.
     Update { key: DocKey, record: Box<DocumentRecord>, authored: Option<Bytes>, origin: Origin },
+    /// The batch writes documents that are not open. Each has one change.
+    Created { documents: Vec<NewDocument>, origin: Origin },
     /// A client's edit waits for its answer.
     Edit(DurableEdit),
     /// A client has deleted a damaged document of which nothing was left. The batch ends the damage, and the client
@@ -126,13 +129,21 @@ impl ChangeCounts {
         let mut counts = Self::default();
         for done in completions {
             if let Completion::Update { record, authored, .. } = done {
-                let kind = if authored.is_some() { &mut counts.written } else { &mut counts.received };
-                kind[scope_index(record.id.scope())] += 1;
+                counts.add_change(record, authored.is_some());
+            } else if let Completion::Created { documents, .. } = done {
+                for NewDocument { record, authored, .. } in documents {
+                    counts.add_change(record, authored.is_some());
+                }
             } else if let Completion::Counted(written) = *done {
                 counts = counts.combine(Self { written, received: [0; 2] }, u64::saturating_add);
             }
         }
         counts
+    }
+
+    fn add_change(&mut self, record: &DocumentRecord, is_own: bool) {
+        let kind = if is_own { &mut self.written } else { &mut self.received };
+        kind[scope_index(record.id.scope())] += 1;
     }
 
     fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
@@ -165,6 +176,10 @@ impl Batches {
             is_node_row_refused: false,
             counts: None,
         }
+    }
+
+    pub(crate) const fn open_id(&self) -> BatchId {
+        BatchId(self.open_id)
     }
 
     pub(crate) fn write(&mut self, write: Write) -> BatchId {

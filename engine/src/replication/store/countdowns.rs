@@ -87,6 +87,11 @@ impl Countdowns {
     /// The special value by which a stored record says that a deadline, not a client, has deleted the document.
     pub(crate) const EXPIRED: Self = Self { countdowns: Vec::new(), is_running: false };
 
+    /// The countdowns of a document that consists of the one change with this countdown.
+    pub(crate) fn from_creation(countdown: Countdown) -> Box<Self> {
+        Box::new(Self { countdowns: vec![countdown], is_running: true })
+    }
+
     /// Selects the countdowns of the live heads of `log`, from `known` or else from `new`.
     ///
     /// A deadline that has to start again does so at `uptime_ms`. Without an uptime, it gets no countdown.

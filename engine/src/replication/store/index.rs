@@ -9,7 +9,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`entries`], [`records`] | store each index record under a number |
-//! | [`order`], [`sort`] | keep sets of those numbers sorted, and sort them at the start |
+//! | [`order`], [`hash_order`], [`sort`] | keep sets of those numbers sorted, and sort them at the start |
 //! | [`catalog`] | finds them by key, name and index position |
 //! | [`deadlines`] | finds the documents that expire next |
 //! | [`unsettled`] | takes the latest changes out of a root |
@@ -26,6 +26,7 @@
 mod catalog;
 mod deadlines;
 mod entries;
+mod hash_order;
 mod order;
 mod records;
 mod sort;
@@ -149,12 +150,23 @@ impl Index {
         self.records().entries().len() == 0
     }
 
+    /// Speeds up the next searches for these keys. A large index is not in the processor's cache, and one search after
+    /// another would wait for each miss in turn.
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a DocKey>) {
+        self.catalog.prefetch(keys);
+    }
+
     pub(crate) fn contains(&self, key: &DocKey) -> bool {
         self.catalog.find(key).is_some()
     }
 
     pub(crate) fn record(&self, key: &DocKey) -> Option<DocumentRecord> {
         self.catalog.get(key).map(|entry| self.records().record(entry))
+    }
+
+    /// The index position of the document's latest update.
+    pub(crate) fn sequence_of(&self, key: &DocKey) -> Option<u64> {
+        self.catalog.get(key).map(|entry| entry.sequence)
     }
 
     pub(crate) fn heads(&self, key: &DocKey) -> Option<&[ChangeHash]> {
@@ -265,6 +277,11 @@ impl Index {
         self.catalog.sequences_after(sequence).map(|entry| (entry.key, self.records().record(entry)))
     }
 
+    /// The index positions after `sequence`, each with its document.
+    pub(crate) fn keys_after(&self, sequence: u64) -> impl Iterator<Item = (u64, &DocKey)> {
+        self.catalog.sequences_after(sequence).map(|entry| (entry.sequence, &entry.key))
+    }
+
     pub(super) fn remove(&mut self, key: &DocKey) {
         if let Some(number) = self.catalog.find(key) {
             self.totals.subtract(self.catalog.records(), self.catalog.entry(number));
@@ -352,14 +369,33 @@ impl Index {
         after: Option<&str>,
         limit: usize,
     ) -> Vec<Summary> {
-        let Some(collection) = self.records().collection(scope, collection) else { return Vec::new() };
-        self.catalog
-            .names_from(collection, after.map_or(prefix, |after| after.max(prefix)))
-            .skip_while(|entry| Some(entry.name.as_bytes()) == after.map(str::as_bytes))
-            .take_while(|entry| entry.name.as_bytes().starts_with(prefix.as_bytes()))
-            .filter_map(|entry| self.summarise(entry))
-            .take(limit)
-            .collect()
+        self.listed(scope, collection, prefix, after).filter_map(|entry| self.summarise(entry)).take(limit).collect()
+    }
+
+    /// Like [`Index::list`], with only the names and keys.
+    pub(crate) fn names<'a>(
+        &'a self,
+        scope: &Scope,
+        collection: &str,
+        prefix: &'a str,
+        after: Option<&'a str>,
+    ) -> impl Iterator<Item = (&'a str, &'a DocKey)> + use<'a> {
+        let visible = self.listed(scope, collection, prefix, after).filter(|entry| !self.is_hidden(&entry.key));
+        visible.map(|entry| (entry.name.as_str(), &entry.key))
+    }
+
+    fn listed<'a>(
+        &'a self,
+        scope: &Scope,
+        collection: &str,
+        prefix: &'a str,
+        after: Option<&'a str>,
+    ) -> impl Iterator<Item = &'a IndexEntry> + use<'a> {
+        let start = after.map_or(prefix, |after| after.max(prefix));
+        let collection = self.records().collection(scope, collection);
+        (collection.into_iter().flat_map(move |collection| self.catalog.names_from(collection, start)))
+            .skip_while(move |entry| Some(entry.name.as_bytes()) == after.map(str::as_bytes))
+            .take_while(move |entry| prefix.is_empty() || entry.name.as_bytes().starts_with(prefix.as_bytes()))
     }
 
     /// Like [`Index::list`], but descends from `before`.
@@ -400,6 +436,21 @@ impl Index {
         changes.sort_by_key(|summary| summary.sequence);
         changes.truncate(limit);
         changes
+    }
+
+    /// The live documents with several changes among the first `limit` updates after `sequence`. Also returns the
+    /// position of the last of those updates, if there are that many.
+    pub(crate) fn edited_since(&self, sequence: u64, limit: usize) -> (Vec<Summary>, Option<u64>) {
+        let mut edited = Vec::new();
+        for (count, entry) in (1..).zip(self.catalog.sequences_after(sequence)) {
+            if !entry.deleted && entry.changes > 1 {
+                edited.extend(self.summarise(entry));
+            }
+            if count == limit {
+                return (edited, Some(entry.sequence));
+            }
+        }
+        (edited, None)
     }
 
     /// The deletes in the change feed whose documents were purged before their tombstones arrived.

@@ -14,7 +14,7 @@ use crate::documents::{DocumentId, Scope};
 use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::retention::Notice;
 use crate::sometimes;
-use crate::storage::Query;
+use crate::storage::{DocumentsQuery, Query};
 use crate::wire::DocumentChanges;
 
 /// The oldest notices are dropped beyond this.
@@ -34,6 +34,11 @@ pub(crate) enum Effect {
     Load {
         load: LoadId,
         query: Query,
+    },
+    /// Read the changes of these documents.
+    LoadDocuments {
+        load: LoadId,
+        query: DocumentsQuery,
     },
     Event(Event),
     /// The node record is durable, so the node may send.
@@ -183,10 +188,20 @@ impl Outbox {
     }
 
     pub(crate) fn load(&mut self, query: Query, purpose: LoadPurpose) -> LoadId {
+        let load = self.begin_load(purpose);
+        self.emit(Effect::Load { load, query });
+        load
+    }
+
+    pub(crate) fn load_documents(&mut self, query: DocumentsQuery, purpose: LoadPurpose) {
+        let load = self.begin_load(purpose);
+        self.emit(Effect::LoadDocuments { load, query });
+    }
+
+    fn begin_load(&mut self, purpose: LoadPurpose) -> LoadId {
         let load = LoadId(self.next_number());
         let is_new = self.loads.insert(load, purpose).is_none();
         assert!(is_new, "the number of a load never repeats");
-        self.emit(Effect::Load { load, query });
         load
     }
 
@@ -202,6 +217,11 @@ impl Outbox {
     /// [`Effect::Delivered`] follows once this many items have [ended](Outbox::delivered).
     pub(crate) fn begin_delivery(&mut self, ticket: Ticket, items: usize) {
         self.deliveries.insert(ticket, Delivery { outstanding: items, complete: true });
+    }
+
+    /// False once the delivery has ended.
+    pub(crate) fn is_delivering(&self, ticket: Ticket) -> bool {
+        self.deliveries.contains_key(&ticket)
     }
 
     /// Ends items of a delivery. `complete` means that they are durable.

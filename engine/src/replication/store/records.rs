@@ -39,6 +39,8 @@ use crate::time::Wall;
 use crate::wire::{CHANGE_BYTES_MIN, append_encoded};
 
 pub(crate) const FORMAT: u8 = 1;
+/// Holds the usual [`DocumentRecord`].
+const RECORD_CAPACITY_BYTES: usize = 128;
 
 /// A stored record is damaged or was written by a newer version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -190,13 +192,22 @@ impl DocumentRecord {
     }
 
     pub(crate) fn write(&self, key: &DocKey) -> Write {
-        let value = match &self.countdowns {
-            Some(countdowns) => encode(&(self, self.base, countdowns)),
-            None if self.expired => encode(&(self, self.base, Countdowns::EXPIRED)),
-            None if self.base.changes > 0 => encode(&(self, self.base)),
-            None => encode(self),
+        let mut row = Vec::with_capacity(RECORD_CAPACITY_BYTES);
+        self.append_row(&mut row);
+        // Drivers may retain the buffer.
+        row.shrink_to_fit();
+        Write { table: Table::Documents, key: Bytes::copy_from_slice(&key.0), value: Some(row.into()) }
+    }
+
+    pub(super) fn append_row(&self, out: &mut Vec<u8>) {
+        out.push(FORMAT);
+        let row = std::mem::take(out);
+        *out = match &self.countdowns {
+            Some(countdowns) => append_encoded(row, &(self, self.base, countdowns)),
+            None if self.expired => append_encoded(row, &(self, self.base, Countdowns::EXPIRED)),
+            None if self.base.changes > 0 => append_encoded(row, &(self, self.base)),
+            None => append_encoded(row, self),
         };
-        Write { table: Table::Documents, key: Bytes::copy_from_slice(&key.0), value: Some(value) }
     }
 
     pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<(DocKey, Self), Corrupt> {
@@ -231,6 +242,41 @@ impl DocumentRecord {
             self.countdowns = Some(Box::new(countdowns));
         }
         Some(())
+    }
+}
+
+/// The fields of a [`DocumentRecord`] that a stored value needs. Reading them allocates nothing.
+#[derive(Debug)]
+pub(super) struct RecordView<'a> {
+    pub(super) heads: &'a [[u8; 32]],
+    pub(super) deleted: bool,
+    pub(super) sequence: u64,
+    pub(super) modified: Wall,
+    pub(super) changes: u32,
+    pub(super) quarantined: u32,
+    /// Whether the row goes on, with a base snapshot and perhaps countdowns.
+    pub(super) has_optional_fields: bool,
+}
+
+impl<'a> RecordView<'a> {
+    pub(super) fn read(row: &'a [u8]) -> Option<Self> {
+        /// A [`Scope`] has the bytes of an optional zone.
+        type Name<'a> = (Option<&'a [u8]>, &'a [u8], &'a [u8]);
+
+        let ((_, head_count), rest): ((Name<'_>, usize), _) = decode_start(Table::Documents, row).ok()?;
+        let (heads, rest) = rest.split_at_checked(head_count.checked_mul(size_of::<ChangeHash>())?)?;
+        let (fields, rest) = postcard::take_from_bytes::<(bool, bool, u64, i64, u32, u32, u32)>(rest).ok()?;
+        let (deleted, _revived, sequence, modified, changes, _verified, quarantined) = fields;
+
+        Some(Self {
+            heads: heads.as_chunks().0,
+            deleted,
+            sequence,
+            modified: Wall(modified),
+            changes,
+            quarantined,
+            has_optional_fields: !rest.is_empty(),
+        })
     }
 }
 
@@ -524,9 +570,7 @@ pub(crate) fn departures_write(departures: &Departures) -> Write {
 
 /// Encodes a row's value: [`FORMAT`], then the record in postcard.
 pub(crate) fn encode<T: Serialize>(record: &T) -> Bytes {
-    /// Holds the usual [`DocumentRecord`].
-    const CAPACITY_BYTES: usize = 128;
-    let mut bytes = Vec::with_capacity(CAPACITY_BYTES);
+    let mut bytes = Vec::with_capacity(RECORD_CAPACITY_BYTES);
     bytes.push(FORMAT);
     let mut bytes = append_encoded(bytes, record);
     // Drivers may retain the buffer.

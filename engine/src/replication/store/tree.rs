@@ -5,6 +5,7 @@
 //! replication secret, an attacker cannot craft documents that cancel out.
 
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use super::records::{DocKey, hash_prefix};
 use crate::identity::ChangeHash;
@@ -35,12 +36,12 @@ impl Sum {
 
 /// What a document adds to the sums. `heads` must be sorted.
 pub(crate) fn fingerprint(secret: &[u8; 32], key: &DocKey, heads: &[ChangeHash]) -> u128 {
-    let mut hasher = blake3::Hasher::new_keyed(secret);
-    hasher.update(&key.0);
+    let mut hashed = SmallVec::<u8, 88>::new();
+    hashed.extend(key.0);
     for head in heads {
-        hasher.update(&head.0);
+        hashed.extend(head.0);
     }
-    u128::from_le_bytes(hash_prefix(&hasher.finalize()))
+    u128::from_le_bytes(hash_prefix(&blake3::keyed_hash(secret, &hashed)))
 }
 
 /// Caches the root and first level. The index computes deeper levels on demand.

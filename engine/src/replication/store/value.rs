@@ -11,12 +11,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::author::is_system;
 use super::index::etag;
-use super::records::{DocKey, DocumentRecord, SCOPE_TAG_BYTES, scope_tag};
+use super::records::{DocKey, DocumentRecord, RecordView, SCOPE_TAG_BYTES, scope_tag};
 use crate::api::Etag;
 use crate::documents::{DocumentId, Scope};
+use crate::identity::ChangeHash;
 use crate::storage::{Table, VALUE_PREFIX, Write};
 use crate::time::Wall;
 
@@ -50,20 +52,47 @@ impl StoredValue {
     /// snapshot. `None` if the value does not belong to that record.
     #[must_use]
     pub fn read(place: &[u8; 24], record: &[u8], value: &Bytes) -> Option<Self> {
-        let (_, record) = DocumentRecord::read(place, record).ok()?;
-        let [version, flags, bound_to @ ..] = value.first_chunk::<HEADER_BYTES>()?;
-        if *version != VERSION || record.deleted || *bound_to != binding(&record) {
+        ValueView::read(place, record, value).map(|view| view.to_stored(value.slice(HEADER_BYTES..)))
+    }
+}
+
+/// A [`StoredValue`] that borrows from its rows.
+#[derive(Debug)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct ValueView<'a> {
+    /// See [`StoredValue::sequence`].
+    pub sequence: u64,
+    /// See [`StoredValue::json`].
+    pub json: &'a [u8],
+    /// See [`StoredValue::is_conflict_free`].
+    pub is_conflict_free: bool,
+    heads: &'a [[u8; 32]],
+    modified: Wall,
+    expires: bool,
+}
+
+impl<'a> ValueView<'a> {
+    /// See [`StoredValue::read`].
+    #[must_use]
+    pub fn read(place: &[u8; 24], record: &'a [u8], value: &'a [u8]) -> Option<Self> {
+        let RecordView { heads, deleted, sequence, modified, changes, quarantined, has_optional_fields } =
+            RecordView::read(record)?;
+        let ([version, flags, bound_to @ ..], json) = value.split_first_chunk::<HEADER_BYTES>()?;
+        if *version != VERSION || deleted || *bound_to != binding(sequence, changes, quarantined, heads.iter()) {
             return None;
         }
 
-        Some(Self {
-            etag: etag(&record.heads),
-            sequence: record.sequence,
-            modified: record.modified(),
-            json: value.slice(HEADER_BYTES..),
-            is_conflict_free: flags & CONFLICT_FREE != 0,
-            expires: record.deadline().is_some(),
-        })
+        let expires = has_optional_fields && DocumentRecord::read(place, record).ok()?.1.deadline().is_some();
+        Some(Self { sequence, json, is_conflict_free: flags & CONFLICT_FREE != 0, heads, modified, expires })
+    }
+
+    /// `json` must be a copy of [`ValueView::json`].
+    #[must_use]
+    pub fn to_stored(&self, json: Bytes) -> StoredValue {
+        let Self { sequence, is_conflict_free, modified, expires, .. } = *self;
+        let heads: SmallVec<ChangeHash, 2> = self.heads.iter().copied().map(ChangeHash).collect();
+        StoredValue { etag: etag(&heads), sequence, modified, json, is_conflict_free, expires }
     }
 }
 
@@ -111,10 +140,17 @@ pub(crate) struct Rendered {
 
 impl Rendered {
     pub(crate) fn write(&self, key: &DocKey, record: &DocumentRecord) -> Write {
-        let flags = if self.is_conflict_free { CONFLICT_FREE } else { 0 };
-        let row = [&[VERSION, flags][..], &binding(record), &self.json].concat();
+        let mut row = Vec::with_capacity(HEADER_BYTES + self.json.len());
+        append_row(&mut row, record, &self.json, self.is_conflict_free);
         Write { value: Some(row.into()), ..value_removal(key) }
     }
+}
+
+pub(super) fn append_row(out: &mut Vec<u8>, record: &DocumentRecord, json: &[u8], is_conflict_free: bool) {
+    let heads = record.heads.iter().map(|head| &head.0);
+    out.extend_from_slice(&[VERSION, if is_conflict_free { CONFLICT_FREE } else { 0 }]);
+    out.extend_from_slice(&binding(record.sequence, record.changes, record.quarantined, heads));
+    out.extend_from_slice(json);
 }
 
 pub(crate) fn value_removal(key: &DocKey) -> Write {
@@ -122,13 +158,18 @@ pub(crate) fn value_removal(key: &DocKey) -> Write {
 }
 
 /// Hashes a record. It leaves out `verified` and `base`: snapshots and trims rewrite them, and change no value.
-fn binding(record: &DocumentRecord) -> [u8; BINDING_BYTES] {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&record.sequence.to_le_bytes());
-    hasher.update(&record.changes.to_le_bytes());
-    hasher.update(&record.quarantined.to_le_bytes());
-    for head in &record.heads {
-        hasher.update(&head.0);
+fn binding<'a>(
+    sequence: u64,
+    changes: u32,
+    quarantined: u32,
+    heads: impl Iterator<Item = &'a [u8; 32]>,
+) -> [u8; BINDING_BYTES] {
+    let mut fields = SmallVec::<u8, 80>::new();
+    fields.extend(sequence.to_le_bytes());
+    fields.extend(changes.to_le_bytes());
+    fields.extend(quarantined.to_le_bytes());
+    for head in heads {
+        fields.extend(*head);
     }
-    *hasher.finalize().as_bytes().first_chunk().expect("a hash is longer than a binding")
+    *blake3::hash(&fields).as_bytes().first_chunk().expect("a hash is longer than a binding")
 }

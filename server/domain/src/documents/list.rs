@@ -11,6 +11,7 @@
 
 mod by_key;
 mod count;
+mod export;
 mod ordered;
 mod plan;
 mod scan;
@@ -26,12 +27,14 @@ use knot_api::ExactValue;
 use knot_api::documents::{ListQuery, PAGE_ROWS_MAX};
 use knot_engine::ReadError;
 use knot_engine::documents::{DocumentId, Scope};
+use knot_formats::export::LineFormat;
 use knot_formats::timestamp;
 use knot_node::handle::{Handle, Stopped};
 use serde::Serialize;
 use serde_json::Value;
 
 pub use self::by_key::Page;
+pub use self::export::ExportPage;
 use self::scan::{Ranking, Scanned, scan};
 pub use self::visible::{VisibleCollection, collections};
 pub use self::walk::named;
@@ -118,6 +121,24 @@ pub async fn list(
         return Ok(Listed { json, index: None });
     }
     Ok(Listed { json, index })
+}
+
+/// One page of an export of the documents that the caller may read, and whose keys begin with `prefix`.
+pub async fn export(
+    holdings: &Holdings,
+    access: &Access,
+    (scope, collection): (Scope, String),
+    prefix: &str,
+    after: Option<String>,
+) -> Result<ExportPage, DocumentError> {
+    holdings.ensure_collection(&scope, &collection, false).await?;
+    let handle = holdings.handle();
+
+    let format = LineFormat::new(&scope, &collection);
+    let readable = access.readable_keys(&collection).intersection(&KeySet::starting_with(prefix));
+    let caveats = Caveats::new(handle, scope.clone(), Vec::new()).await?;
+    let ranges = split(&KeyRange::new(scope, collection, false), &readable, &[]);
+    Ok(ExportPage::new(handle, format, ranges, after, caveats))
 }
 
 /// The query of a feed with `limit`, which follows the first matches in an order.

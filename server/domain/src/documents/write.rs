@@ -12,6 +12,7 @@
 //! `rules`. A leaf sends changes instead of edits, so the cluster server that receives them checks only `check_right`
 //! and those rules.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit, Horizon, IdempotencyKey, Scope, Ttl};
 use knot_engine::transfer::{StoredDocument, Transfer};
-use knot_engine::{EditBase, EditError, EditOptions, EditRequest, Edited};
+use knot_engine::{EditBase, EditError, EditOptions, EditRequest, Edited, EtagMatch, Precondition, PutAll};
 use knot_formats::import::Counts;
 use knot_formats::names::is_addressable;
 use knot_node::handle::{CausalContext, GroupOutcomes, Handle, Stopped, Submission};
@@ -181,7 +182,7 @@ impl DocumentWriter {
         if !matches!(options.mode, Mode::Backup) && self.has_rules(by, &requests).await? {
             let outcomes = Box::pin(self.write_in_rounds(by, requests, options)).await?;
             let outcomes = merge_outcomes(refusals, &mut outcomes.into_iter());
-            return Ok(std::future::ready(Ok(outcomes)).boxed());
+            return Ok(ready(Ok(outcomes)).boxed());
         }
 
         let Performed { outcomes, totals } = self.perform(by.caller(), requests, options).await?;
@@ -193,6 +194,34 @@ impl DocumentWriter {
                 Ok(Written { edited: edited?, total })
             });
             Ok(merge_outcomes(refusals, &mut written))
+        }))
+    }
+
+    /// [`DocumentWriter::write_all`] in [`Mode::Bulk`], for prepared PUTs.
+    pub async fn put_all(
+        &self,
+        by: &Access,
+        mut puts: PutAll,
+        bytes: usize,
+        deadline: Deadline,
+    ) -> Result<Outcomes, DocumentError> {
+        let Some(first) = puts.creations.ids().next().cloned() else { return Ok(ready(Ok(Vec::new())).boxed()) };
+        if !self.is_unrestricted(by, &first, &puts).await? {
+            let PutAll { ref mut creations, only_creates, replicas, timeout } = puts;
+            let precondition = Precondition { if_match: None, if_none_match: only_creates.then_some(EtagMatch::Any) };
+            let requests = (0..creations.len()).map(|index| {
+                let (document, edit) = creations.take_edit(index);
+                EditRequest { document, edit, precondition: precondition.clone(), replicas, timeout }
+            });
+            let options = WriteOptions { mode: Mode::Bulk { bytes }, deadline, ..WriteOptions::default() };
+            return self.write_all(by, requests.collect(), options).await;
+        }
+
+        let mut options = EditOptions::by(by.caller().editor());
+        options.ttl = self.ttl_for(deadline, Some(first.collection())).await?;
+        let outcomes = self.holdings.handle().put_group(options, puts, bytes).await?;
+        Ok(Box::pin(async move {
+            Ok(outcomes.await?.into_iter().map(|edited| Ok(Written { edited: edited?, total: None })).collect())
         }))
     }
 
@@ -221,6 +250,30 @@ impl DocumentWriter {
         Ok(())
     }
 
+    /// Whether [`DocumentWriter::write_all`] would pass all of these PUTs straight to the engine. `first` is the first.
+    async fn is_unrestricted(&self, by: &Access, first: &DocumentId, puts: &PutAll) -> Result<bool, DocumentError> {
+        let is_admitted =
+            |id: &DocumentId| check_right(by, id).is_ok() && is_addressable(id) && by.quotas_of(id).is_empty();
+        if self.holdings.is_leaf() || !puts.creations.ids().all(is_admitted) {
+            return Ok(false);
+        }
+
+        self.holdings.ensure_document(first, true).await?;
+        let collection = first.collection();
+        Ok(!self.collections.are_damaged(collection).await?
+            && self.collections.compiled_schema(collection).await?.is_none())
+    }
+
+    /// The time to live of a write to this collection.
+    async fn ttl_for(&self, deadline: Deadline, collection: Option<&str>) -> Result<Ttl, Stopped> {
+        match (deadline, collection) {
+            (Deadline::Given(ttl), _) => Ok(ttl),
+            (Deadline::Kept, Some(collection)) => self.default_ttl(collection, false).await,
+            (Deadline::Replaced, Some(collection)) => self.default_ttl(collection, true).await,
+            (Deadline::Kept | Deadline::Replaced, None) => Ok(Ttl::Keep),
+        }
+    }
+
     /// Writes edits that have passed all checks.
     pub(super) async fn perform(
         &self,
@@ -233,12 +286,8 @@ impl DocumentWriter {
         options.recreates = recreates;
         options.horizon = horizon;
         options.base = base;
-        options.ttl = match (deadline, requests.first().map(|request| request.document.collection())) {
-            (Deadline::Given(ttl), _) => ttl,
-            (Deadline::Kept, Some(collection)) => self.default_ttl(collection, false).await?,
-            (Deadline::Replaced, Some(collection)) => self.default_ttl(collection, true).await?,
-            (Deadline::Kept | Deadline::Replaced, None) => Ttl::Keep,
-        };
+        options.ttl = self.ttl_for(deadline, requests.first().map(|request| request.document.collection())).await?;
+
         let wait = if matches!(mode, Mode::DryRun(_)) { None } else { self.holdings.take_wait(&mut requests) };
 
         let handle = self.holdings.handle();
@@ -410,5 +459,5 @@ async fn edit_group(
     let mut outcomes = outcomes.await?;
     CausalContext::depend_on(&last.document);
     outcomes.push(large::write(handle, options, last).await?);
-    Ok(std::future::ready(Ok(outcomes)).boxed())
+    Ok(ready(Ok(outcomes)).boxed())
 }

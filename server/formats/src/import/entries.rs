@@ -13,6 +13,7 @@
 use knot_engine::documents::Scope;
 use serde_json::{Map, Value};
 
+use super::envelope::EnvelopeForm;
 use super::foreign::{BINARY_FIELD, Database, Resemblance};
 use super::input::Problem;
 use super::keys::{DuplicateKeys, KeyField};
@@ -44,6 +45,8 @@ pub(super) struct Entries {
     resemblance: Option<Resemblance>,
     /// Whether a record of `key` and `value` wraps its document, or is one.
     has_envelopes: Option<bool>,
+    /// The form of the last envelope.
+    envelope_form: Option<EnvelopeForm>,
     has_binary_values: bool,
     duplicate_keys: DuplicateKeys,
     /// Collects warnings about data of another database that the import cannot carry over.
@@ -60,6 +63,7 @@ impl Entries {
             first_source: None,
             resemblance: None,
             has_envelopes: None,
+            envelope_form: None,
             has_binary_values: false,
             duplicate_keys: DuplicateKeys::default(),
             losses: Losses::default(),
@@ -88,8 +92,23 @@ impl Entries {
         if let Entry { source: None, value: Some(Value::Object(fields)), .. } = &entry {
             self.losses.handle_document(line, fields);
         }
-        self.warnings.extend(self.duplicate_keys.handle_entry(line, &entry));
+        self.warnings.extend(self.duplicate_keys.handle_entry(line, entry.source.as_ref(), &entry.key));
         Ok(entry)
+    }
+
+    /// Takes a line as a record, if it has the form of the last envelope. Returns its key and the document's text.
+    pub(super) fn handle_line<'a>(&mut self, line: u64, text: &'a [u8]) -> Option<(&'a str, &'a [u8])> {
+        let form = self.envelope_form.as_ref()?;
+        let (key, value) = form.split(text)?;
+        if let Some(warning) = self.duplicate_keys.handle_entry(line, form.source.as_ref(), key) {
+            self.warnings.push(warning);
+        }
+        Some((key, value))
+    }
+
+    /// The collection that the last envelope has named.
+    pub(super) fn envelope_source(&self) -> Option<&(Scope, String)> {
+        self.envelope_form.as_ref()?.source.as_ref()
     }
 
     pub(super) fn handle_end(&mut self) {
@@ -187,6 +206,11 @@ impl Entries {
         {
             let hint = "import several collections with `knot doc import`, without --collection and --zone";
             return Err(Problem::new("the record belongs to another collection than the first", hint));
+        }
+        // The envelope of a delete does not decide whether later records wrap their documents.
+        let is_new_form = self.envelope_form.as_ref().is_none_or(|form| form.source != source);
+        if value.is_some() && is_new_form {
+            self.envelope_form = Some(EnvelopeForm::new(source.clone()));
         }
         Ok(Entry { source, key, value })
     }

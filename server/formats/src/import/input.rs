@@ -79,6 +79,10 @@ impl Input {
         self.discard_taken();
 
         let is_last = bytes.is_none();
+        if let (Some(Decoding::Bytes), Some(bytes)) = (&self.decoding, bytes) {
+            return self.text.extend_from_slice(bytes);
+        }
+
         let mut raw = mem::take(&mut self.start);
         raw.extend_from_slice(bytes.unwrap_or_default());
         if self.decoding.is_none() && (raw.len() >= BYTE_ORDER_MARK_BYTES_MAX || is_last) {
@@ -162,6 +166,13 @@ impl Input {
             self.follows_return = *last == b'\r';
         }
         taken
+    }
+
+    /// Like [`Input::take`] for some bytes without a line end.
+    pub(super) fn take_line(&mut self, bytes: usize) -> &[u8] {
+        self.taken_bytes += bytes;
+        self.follows_return &= bytes == 0;
+        &self.text[self.taken_bytes - bytes..self.taken_bytes]
     }
 
     pub(super) fn skip_while(&mut self, is_skipped: impl Fn(u8) -> bool) {

@@ -1,7 +1,9 @@
 //! Finds the key of each record, and the keys that repeat.
 
 use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
+use knot_engine::documents::Scope;
 use serde_json::{Map, Value};
 
 use super::input::Problem;
@@ -74,19 +76,20 @@ impl KeyField {
 #[derive(Debug, Default)]
 pub(super) struct DuplicateKeys {
     /// The first line of each key, by its hash. A collision costs only a wrong warning.
-    lines: HashMap<[u8; 8], u64>,
+    lines: HashMap<u64, u64>,
     count: u64,
     is_full: bool,
 }
 
 impl DuplicateKeys {
     /// Remembers the key of an entry, and returns a warning if one is due.
-    pub(super) fn handle_entry(&mut self, line: u64, Entry { source, key, .. }: &Entry) -> Option<String> {
-        let mut hasher = blake3::Hasher::new();
+    pub(super) fn handle_entry(&mut self, line: u64, source: Option<&(Scope, String)>, key: &str) -> Option<String> {
+        let mut hasher = DefaultHasher::new();
         if let Some((scope, collection)) = source {
-            hasher.update(format!("{scope}\0{collection}\0").as_bytes());
+            (if let Scope::Zone(zone) = scope { Some(zone) } else { None }, collection).hash(&mut hasher);
         }
-        let hash = *hasher.update(key.as_bytes()).finalize().as_bytes().first_chunk()?;
+        key.hash(&mut hasher);
+        let hash = hasher.finish();
 
         if let Some(first) = self.lines.get(&hash) {
             self.count += 1;

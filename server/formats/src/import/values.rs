@@ -95,6 +95,20 @@ impl Values {
         }
     }
 
+    /// In JSON Lines, skips to the next line, and returns its length if it is complete and short.
+    pub(super) fn peek_line(&mut self, input: &mut Input) -> Option<usize> {
+        if self.layout != Layout::Lines || self.scan.is_too_long || self.scan.bytes >= SAMPLE_BYTES {
+            return None;
+        }
+        input.skip_while(|byte| byte.is_ascii_whitespace());
+
+        let start = input.peek(SAMPLE_BYTES)?;
+        let bytes = self.scan.bytes + memchr::memchr2(b'\n', b'\r', &start[self.scan.bytes..])?;
+        // The caller may take the line.
+        self.scan = Scan::default();
+        Some(bytes)
+    }
+
     /// The container of the latest record.
     pub(super) fn container(&self) -> Container<'static> {
         match self.layout {
@@ -295,7 +309,17 @@ fn is_between_values(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == b','
 }
 
-fn parse(text: &[u8]) -> Result<Value, Problem> {
+/// Whether the object that begins `text` also ends it. If the text is no valid JSON, either answer is right.
+pub(super) fn is_one_value(text: &[u8]) -> bool {
+    // With one closing brace, the object can end nowhere else.
+    if memchr::memchr(b'}', text) == text.len().checked_sub(1) {
+        return true;
+    }
+    let mut scan = Scan::default();
+    scan.advance(text) && scan.bytes == text.len()
+}
+
+pub(super) fn parse(text: &[u8]) -> Result<Value, Problem> {
     if text.len() > RECORD_BYTES_MAX && has_too_many_values(text) {
         return Err(Problem::new(
             EditRefused::TooManyNodes.to_string(),

@@ -25,6 +25,33 @@ fn agrees_with_serde_json() {
 }
 
 #[test]
+fn the_flat_reader_accepts_the_same_objects_and_writes_the_same_json() {
+    let mut flat = Flat::default();
+    for text in [
+        r#" {"z": [1, -2, 2.5, "x\n\"\\\ud83d\ude00\u0001\u007f/", {}, []], "b": {"c": null, "d": true, "": false}} "#,
+        r#"{"é": 1, "z": 2, "\u0061": 3, "A": [18446744073709551615, -9223372036854775808, -0, 1e5, 1E-7, 1e300]}"#,
+        r#"{"a": 0.30000000000000004, "b": 100000000000000000000, "c": 5e-324}"#,
+        "{}",
+        r#"{"a": 1, "b": 2, "\u0061": 1}"#,
+        r#"{"a": [{"b": 1, "b": 1}]}"#,
+        r#"{"a": 18446744073709551617}"#,
+        r#"{"a": 1e999}"#,
+        r#"{"a": "\ud83d"}"#,
+        r#"{"a": 1} {}"#,
+        r#"{"a": 1"#,
+        "[]",
+        "3",
+    ] {
+        let mut written = Vec::new();
+        if read_flat(text.as_bytes(), &mut flat) {
+            flat.write_json(&mut written);
+        }
+        let expected = parse(text).ok().filter(Value::is_object).map(|value| value.to_string());
+        assert_eq!(String::from_utf8(written).unwrap(), expected.unwrap_or_default(), "{text}");
+    }
+}
+
+#[test]
 fn duplicate_field_is_rejected_with_its_pointer() {
     let error = refused("{\"users\": [{\"a/b\": 1},\n {\"role\": \"admin\", \"role\": \"reader\"}]}");
     assert_eq!((error.what.as_str(), error.line), ("the field /users/1/role appears twice", 2));

@@ -1,13 +1,13 @@
 //! The edits that the engine has taken and not yet answered.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use knot_engine::causal::CausalToken;
 use knot_engine::documents::{DocumentId, Edit, Editor};
 use knot_engine::{EditError, EditId, EditOptions, EditRequest, Edited, Instant, Wall};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::handle::{EditAnswer, EditGroup, IssuedToken, ServerEngine, SingleEdit};
+use crate::handle::{EditAnswer, EditGroup, GroupEdits, IssuedToken, ServerEngine, SingleEdit};
 
 type Outcome = Result<Edited, EditError>;
 
@@ -17,7 +17,9 @@ pub(super) struct PendingEdits {
     waiters: HashMap<EditId, Waiter>,
     /// The deletes that are on their first attempt.
     deletes: HashMap<EditId, SubmittedEdit>,
-    groups: HashMap<u64, OpenGroup>,
+    groups: BTreeMap<u64, OpenGroup>,
+    /// The groups of PUTs, by the id of their first edit. Their edits have consecutive ids, and no waiters.
+    puts: BTreeMap<u64, u64>,
     last_group: u64,
     /// The number of waiters after the latest edit began.
     depth: usize,
@@ -56,7 +58,7 @@ struct OpenGroup {
 
 impl PendingEdits {
     pub(super) fn is_empty(&self) -> bool {
-        self.waiters.is_empty()
+        self.waiters.is_empty() && self.puts.is_empty()
     }
 
     /// Whether one of the last two edits overlapped another, so that more are probably on their way.
@@ -84,27 +86,34 @@ impl PendingEdits {
     }
 
     pub(super) fn handle_group(&mut self, group: EditGroup, engine: &mut ServerEngine, wall: Wall, now: Instant) {
-        let EditGroup { options, requests, room, answer } = group;
-        if requests.is_empty() {
+        let EditGroup { options, edits, room, answer } = group;
+        let unanswered = edits.len();
+        if unanswered == 0 {
             let _ = answer.send(Vec::new());
             return;
         }
 
         self.last_group += 1;
         let group = self.last_group;
-        let unanswered = requests.len();
         self.groups.insert(group, OpenGroup { outcomes: vec![None; unanswered], unanswered, _room: room, answer });
-
-        for (position, request) in requests.into_iter().enumerate() {
-            let edit = SubmittedEdit { request, options: options.clone(), wall };
-            self.submit(edit, Waiter::InGroup { group, position }, engine, now);
+        match edits {
+            GroupEdits::Puts(puts) => {
+                self.puts.insert(engine.put_all(puts, &options, wall, now).0, group);
+                self.record_depth();
+            }
+            GroupEdits::Requests(requests) => {
+                for (position, request) in requests.into_iter().enumerate() {
+                    let edit = SubmittedEdit { request, options: options.clone(), wall };
+                    self.submit(edit, Waiter::InGroup { group, position }, engine, now);
+                }
+            }
         }
     }
 
     pub(super) fn handle_outcome(&mut self, id: EditId, outcome: Outcome, engine: &mut ServerEngine, now: Instant) {
         // The new value of a counter, if the edit has asked for it.
         let total = engine.take_total(id);
-        let Some(waiter) = self.waiters.remove(&id) else { return };
+        let Some(waiter) = self.waiters.remove(&id) else { return self.on_put_outcome(id, outcome) };
 
         // The store opens its reserve to deletes only by refusing a commit. That commit may have held this delete.
         if let Some(SubmittedEdit { request, options, wall }) = self.deletes.remove(&id)
@@ -129,6 +138,20 @@ impl PendingEdits {
         }
     }
 
+    fn on_put_outcome(&mut self, EditId(id): EditId, outcome: Outcome) {
+        let Some((&first, &group)) = self.puts.range(..=id).next_back() else { return };
+        let Some(OpenGroup { outcomes, unanswered, .. }) = self.groups.get(&group) else { return };
+        // An edit that another caller has passed to the engine has a later id.
+        let Some(position) = usize::try_from(id - first).ok().filter(|position| *position < outcomes.len()) else {
+            return;
+        };
+
+        if *unanswered == 1 {
+            self.puts.remove(&first);
+        }
+        self.on_group_outcome(group, position, outcome);
+    }
+
     fn on_group_outcome(&mut self, group: u64, position: usize, outcome: Outcome) {
         let open = self.groups.get_mut(&group).expect("a group stays open until its last outcome");
         open.outcomes[position] = Some(outcome);
@@ -149,7 +172,11 @@ impl PendingEdits {
         }
 
         self.waiters.insert(id, waiter);
-        self.previous_depth = std::mem::replace(&mut self.depth, self.waiters.len());
+        self.record_depth();
+    }
+
+    fn record_depth(&mut self) {
+        self.previous_depth = std::mem::replace(&mut self.depth, self.waiters.len() + self.puts.len());
     }
 }
 

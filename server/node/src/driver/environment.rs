@@ -10,12 +10,13 @@
 
 use std::io;
 
-use knot_engine::{Faults, Instant, LoadId, Query, SessionId, StorageEvent};
+use knot_engine::{Faults, Instant, LoadId, SessionId, StorageEvent};
 use tokio::sync::mpsc;
 
 use super::Resources;
 use super::committer::CommitLoop;
 use super::input::Input;
+use super::loader::LoadQuery;
 use super::observers::Observers;
 use super::streams::PeerStreams;
 use super::threads::Threads;
@@ -55,7 +56,7 @@ pub(crate) struct Startup<'a> {
 /// Runs the work that may block.
 pub(crate) trait Workers: Send + Sync {
     /// Reads from storage. Returns the outcome if it is known at once. Otherwise it arrives as an input.
-    fn load(&self, load: LoadId, query: Query) -> Option<StorageEvent>;
+    fn load(&self, load: LoadId, query: LoadQuery) -> Option<StorageEvent>;
 
     /// Runs a computation that sends its own result to the driver.
     fn verify(&self, verification: BoxedFuture<'static, ()>);

@@ -9,14 +9,21 @@ use tokio::sync::mpsc;
 
 use super::Resources;
 use super::input::Input;
-use crate::storage::Storage;
+use crate::storage::{DocumentsQuery, Storage};
 
 /// One long read must not block all reads.
 const THREADS: usize = 2;
 const QUEUE_MAX: usize = 16_384;
 
 /// It is boxed because the queue allocates all its slots at once.
-type Request = Box<(LoadId, Query)>;
+type Request = Box<(LoadId, LoadQuery)>;
+
+/// The rows that the engine asks for.
+#[derive(Debug)]
+pub(crate) enum LoadQuery {
+    Range(Query),
+    Documents(DocumentsQuery),
+}
 
 #[derive(Debug)]
 pub(super) struct Loader {
@@ -43,7 +50,7 @@ impl Loader {
     }
 
     /// Queues a read. Returns false if the queue is full or closed.
-    pub(super) fn load(&self, load: LoadId, query: Query) -> bool {
+    pub(super) fn load(&self, load: LoadId, query: LoadQuery) -> bool {
         self.loads.try_send(Box::new((load, query))).is_ok()
     }
 
@@ -72,8 +79,12 @@ fn serve(storage: &dyn Storage, waiting: &Mutex<Receiver<Request>>, inputs: &mps
     }
 }
 
-pub(super) fn read(storage: &dyn Storage, load: LoadId, query: &Query) -> StorageEvent {
-    match storage.scan(query) {
+pub(super) fn read(storage: &dyn Storage, load: LoadId, query: &LoadQuery) -> StorageEvent {
+    let scanned = match query {
+        LoadQuery::Range(query) => storage.scan(query),
+        LoadQuery::Documents(query) => storage.scan_documents(query),
+    };
+    match scanned {
         Ok(scan) => StorageEvent::Loaded { load, entries: scan.entries, complete: scan.complete },
         Err(error) => {
             // The server logs damage when it restarts to salvage the data.

@@ -6,12 +6,13 @@
 use std::io;
 use std::sync::Arc;
 
-use knot_engine::{Faults, Instant, LoadId, NodeId, Query, SessionId, StorageEvent};
+use knot_engine::{Faults, Instant, LoadId, NodeId, SessionId, StorageEvent};
 use tokio::task::JoinHandle;
 
 use super::committer::CommitLoop;
 use super::environment::{Environment, FrameTap, Startup, Workers};
 use super::loader;
+use super::loader::LoadQuery;
 use super::observers::Observers;
 use super::streams::PeerStreams;
 use crate::handle::ServerEngine;
@@ -50,7 +51,7 @@ struct SameThread {
 }
 
 impl Workers for SameThread {
-    fn load(&self, load: LoadId, query: Query) -> Option<StorageEvent> {
+    fn load(&self, load: LoadId, query: LoadQuery) -> Option<StorageEvent> {
         Some(loader::read(&*self.storage, load, &query))
     }
 

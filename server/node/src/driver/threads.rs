@@ -10,11 +10,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Wake, Waker};
 use std::thread::{self, JoinHandle, Thread};
 
-use knot_engine::{LoadId, Query, StorageEvent};
+use knot_engine::{LoadId, StorageEvent};
 
 use super::Supervisor;
 use super::committer::CommitLoop;
 use super::environment::{Startup, Workers};
+use super::loader::LoadQuery;
 use super::loader::Loader;
 use crate::net::BoxedFuture;
 
@@ -42,7 +43,7 @@ impl Threads {
 }
 
 impl Workers for Threads {
-    fn load(&self, load: LoadId, query: Query) -> Option<StorageEvent> {
+    fn load(&self, load: LoadId, query: LoadQuery) -> Option<StorageEvent> {
         let is_queued = self.loader.load(load, query);
         if is_queued { None } else { Some(StorageEvent::LoadFailed(load)) }
     }

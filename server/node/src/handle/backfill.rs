@@ -112,12 +112,9 @@ impl<'a> Backfill<'a> {
 
             while cursor < until && self.values.has_spare_room() {
                 let begun = Instant::now();
-                let Some(mut page) = self.read_page(cursor).await? else { break };
+                let Some((mut page, last)) = self.read_page(cursor).await? else { break };
                 page.retain(|summary| summary.sequence <= until);
-                let page_end = match page.last() {
-                    Some(last) if page.len() == PAGE => last.sequence,
-                    _ => until,
-                };
+                let page_end = last.map_or(until, |last| last.min(until));
                 page.retain(|summary| self.needs_value(summary));
                 sleep(begun.elapsed() * REST_FACTOR).await;
 
@@ -130,10 +127,21 @@ impl<'a> Backfill<'a> {
         }
     }
 
-    /// The next updates after `cursor`, or `None` while the disk is full.
-    async fn read_page(&self, cursor: u64) -> Result<Option<Vec<Summary>>, Stopped> {
+    /// The next updates after `cursor` that may need a value, and the position of the page's end if more can follow.
+    /// Returns `None` while the disk is full.
+    async fn read_page(&self, cursor: u64) -> Result<Option<(Vec<Summary>, Option<u64>)>, Stopped> {
+        let takes_creations = self.is_settled(cursor + 1);
         let read = move |engine: &ServerEngine, _| {
-            if engine.is_disk_full() { None } else { Some(engine.changes_since(cursor, PAGE)) }
+            if engine.is_disk_full() {
+                return None;
+            }
+            if !takes_creations {
+                return Some(engine.edited_since(cursor, PAGE));
+            }
+
+            let page = engine.changes_since(cursor, PAGE);
+            let last = page.get(PAGE - 1).map(|last| last.sequence);
+            Some((page, last))
         };
         self.handle.query(read).await
     }

@@ -12,13 +12,13 @@
 //! needs the document's *log*, its list of changes, and may have to load it first. To *seal* a token is to sign and
 //! encode it, and to *open* one is the reverse. A *group* is several bulk edits that are submitted together.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use knot_engine::causal::{CausalToken, DOCUMENTS_COVERED, InvalidToken};
 use knot_engine::documents::DocumentId;
-use knot_engine::{EditError, EditRequest, Edited, Etag};
+use knot_engine::{EditError, Edited, Etag};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -184,9 +184,9 @@ impl CausalContext {
     }
 
     /// Adds the documents of a group to the current request. Call [`RecordedGroup::finish`] with the outcomes.
-    pub(super) fn record_group(requests: &[EditRequest]) -> RecordedGroup {
+    pub(super) fn record_group(documents: &[&DocumentId]) -> RecordedGroup {
         let Some(context) = CURRENT.try_with(Clone::clone).ok().flatten() else { return RecordedGroup::default() };
-        let edits = last_documents(requests);
+        let edits = last_documents(documents);
 
         let mut state = context.state();
         for DocumentEdits { document, .. } in edits.iter().rev() {
@@ -265,12 +265,17 @@ impl RecordedGroup {
 }
 
 /// The last [`DOCUMENTS_COVERED`] documents that a group edits, latest first.
-fn last_documents(requests: &[EditRequest]) -> Vec<DocumentEdits> {
+fn last_documents(documents: &[&DocumentId]) -> Vec<DocumentEdits> {
     let mut edits: Vec<DocumentEdits> = Vec::new();
-    for (position, EditRequest { document, .. }) in requests.iter().enumerate().rev() {
-        if let Some(known) = edits.iter_mut().find(|known| known.document == *document) {
+    let mut keys = HashSet::new();
+    for (position, &document) in documents.iter().enumerate().rev() {
+        // One hash costs less than comparing each document with all covered ones.
+        if keys.contains(document.key())
+            && let Some(known) = edits.iter_mut().find(|known| known.document == *document)
+        {
             known.positions.push(position);
         } else if edits.len() < DOCUMENTS_COVERED {
+            keys.insert(document.key());
             edits.push(DocumentEdits { document: document.clone(), positions: vec![position] });
         }
     }

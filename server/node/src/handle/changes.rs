@@ -124,6 +124,21 @@ impl ChangeStream {
         Ok(page)
     }
 
+    /// Like [`ChangeStream::next_page`], with only the live documents that have several changes. Skipping the others
+    /// costs almost nothing, which matters during an import.
+    pub(crate) async fn next_edited(&mut self, limit: usize) -> Result<ChangePage, Stopped> {
+        self.live = self.live.resubscribe();
+        let cursor = self.cursor;
+        let read = move |engine: &ServerEngine, _| {
+            let (changes, last) = engine.edited_since(cursor, limit);
+            (ChangePage::new(engine, cursor, changes, last.is_some()), last)
+        };
+
+        let (page, last) = self.handle.query(read).await?;
+        self.cursor = last.unwrap_or(page.latest);
+        Ok(page)
+    }
+
     /// Whether an update of the last page, or a live update, is a delete that a deadline has caused.
     #[must_use]
     pub fn has_expired(&self, summary: &Summary) -> bool {

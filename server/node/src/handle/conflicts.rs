@@ -144,7 +144,10 @@ impl Conflicts {
         let indexed_until = changes.cursor();
         let mut has_missed_deletes = false;
         loop {
-            let mut page = changes.next_page(knob!("conflicts_page", PAGE)).await?;
+            // A creation or a delete can only take a document out of the index.
+            let limit = knob!("conflicts_page", PAGE);
+            let is_empty = self.entries().count == 0;
+            let mut page = if is_empty { changes.next_edited(limit).await? } else { changes.next_page(limit).await? };
             has_missed_deletes |= page.may_miss_deletes;
 
             let begun = Instant::now();

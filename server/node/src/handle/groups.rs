@@ -9,7 +9,8 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use knot_engine::{EditError, EditOptions, EditRequest, Edited};
+use knot_engine::documents::DocumentId;
+use knot_engine::{EditError, EditOptions, EditRequest, Edited, PutAll};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::queues::Channels;
@@ -27,6 +28,8 @@ const SLOT_BYTES: usize = 1 << 10;
 /// The slots of an edit that waits only for the disk. A full window is then 1,024 edits, and a few milliseconds of
 /// work.
 const LOCAL_SLOTS: usize = 8;
+/// The slots of a PUT whose document probably need not be opened, which is several times less work.
+const CREATION_SLOTS: usize = 3;
 /// An edit that waits for replicas takes one slot, because the window has to span a round trip. If its document exists,
 /// it takes these too: the document needs a load, and 13 kB until the edit is durable.
 const LOAD_SLOTS: usize = 16;
@@ -38,10 +41,41 @@ pub type GroupOutcomes = Result<Vec<Result<Edited, EditError>>, Stopped>;
 #[derive(Debug)]
 pub(crate) struct EditGroup {
     pub(crate) options: EditOptions,
-    pub(crate) requests: Vec<EditRequest>,
+    pub(crate) edits: GroupEdits,
     /// The driver frees the room, because the caller may be waiting for its client.
     pub(crate) room: OwnedSemaphorePermit,
     pub(crate) answer: oneshot::Sender<Vec<Result<Edited, EditError>>>,
+}
+
+/// The edits of a group.
+#[derive(Debug)]
+pub(crate) enum GroupEdits {
+    Requests(Vec<EditRequest>),
+    /// PUTs of small documents, prepared for the case that they are new.
+    Puts(PutAll),
+}
+
+impl GroupEdits {
+    pub(crate) const fn len(&self) -> usize {
+        match self {
+            Self::Requests(requests) => requests.len(),
+            Self::Puts(puts) => puts.creations.len(),
+        }
+    }
+
+    fn documents(&self) -> Vec<&DocumentId> {
+        match self {
+            Self::Requests(requests) => requests.iter().map(|request| &request.document).collect(),
+            Self::Puts(puts) => puts.creations.ids().collect(),
+        }
+    }
+
+    fn waits_for_replicas(&self) -> bool {
+        match self {
+            Self::Requests(requests) => requests.iter().any(|request| request.replicas > 0),
+            Self::Puts(puts) => puts.replicas > 0,
+        }
+    }
 }
 
 /// The room for bulk edits in flight. Clones share it.
@@ -58,23 +92,22 @@ impl BulkWindow {
         &self,
         channels: &Channels,
         options: EditOptions,
-        requests: Vec<EditRequest>,
+        edits: GroupEdits,
         bytes: usize,
     ) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
-        let waits_for_replicas = requests.iter().any(|request| request.replicas > 0);
-        let (slots, requests) = if waits_for_replicas {
-            channels.look(move |engine, _| (replicated_slots(engine, &requests, bytes), requests)).await?
+        let (slots, edits) = if edits.waits_for_replicas() {
+            channels.look(move |engine, _| (replicated_slots(engine, &edits, bytes), edits)).await?
         } else {
-            (local_slots(&requests, bytes), requests)
+            (local_slots(&edits, bytes), edits)
         };
 
         // A group that asked for more than the whole window would wait for ever.
         let slots = u16::try_from(slots).unwrap_or(u16::MAX).min(WINDOW_SLOTS);
         let room = self.0.clone().acquire_many_owned(slots.into()).await.map_err(|_| Stopped)?;
 
-        let recorded = CausalContext::record_group(&requests);
+        let recorded = CausalContext::record_group(&edits.documents());
         let (answer, answered) = oneshot::channel();
-        let group = EditGroup { options, requests, room, answer };
+        let group = EditGroup { options, edits, room, answer };
         channels.send_group(group).await?;
 
         Ok(Box::pin(async {
@@ -86,12 +119,19 @@ impl BulkWindow {
 }
 
 /// The slots of a group that waits only for the disk.
-fn local_slots(requests: &[EditRequest], bytes: usize) -> usize {
-    (requests.len() * LOCAL_SLOTS).max(bytes / SLOT_BYTES)
+fn local_slots(edits: &GroupEdits, bytes: usize) -> usize {
+    let slots = match edits {
+        GroupEdits::Requests(requests) => requests.len() * LOCAL_SLOTS,
+        GroupEdits::Puts(PutAll { creations, .. }) => {
+            let differing = creations.count_differing();
+            differing * LOCAL_SLOTS + (creations.len() - differing) * CREATION_SLOTS
+        }
+    };
+    slots.max(bytes / SLOT_BYTES)
 }
 
 /// The slots of a group that waits for replicas.
-fn replicated_slots(engine: &ServerEngine, requests: &[EditRequest], bytes: usize) -> usize {
-    let loads = requests.iter().filter(|request| engine.summary(&request.document).is_some()).count();
-    requests.len().max(bytes / SLOT_BYTES) + loads * LOAD_SLOTS
+fn replicated_slots(engine: &ServerEngine, edits: &GroupEdits, bytes: usize) -> usize {
+    let loads = edits.documents().into_iter().filter(|document| engine.summary(document).is_some()).count();
+    edits.len().max(bytes / SLOT_BYTES) + loads * LOAD_SLOTS
 }

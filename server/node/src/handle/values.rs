@@ -10,18 +10,19 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
+use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
-use knot_engine::documents::DocumentId;
-use knot_engine::{Etag, StoredValue, ValueLocator, Wall};
+use knot_engine::documents::{Creations, DocumentId};
+use knot_engine::{Etag, StoredValue, ValueLocator, ValueView, Wall};
 use tokio::sync::Notify;
 
 use super::queues::Channels;
 use super::{ServerEngine, Stopped};
-use crate::storage::{Storage, StoreStats, ValueLookup};
+use crate::storage::{Place, Storage, StoreStats, ValueRows};
 
 /// Documents per call of [`StoredValues::find`].
 const LOOKUPS_MAX: usize = 512;
@@ -113,6 +114,47 @@ impl StoredValues {
 
         let values = self.clone();
         channels.with_storage(move |_| values.look_up(&ids, true)).await
+    }
+
+    /// Passes the JSON of the first of `places` to `visit`, until that breaks or a value is missing. It may block.
+    pub(super) fn serve_while(&self, places: &[Place], mut visit: impl FnMut(&[u8]) -> ControlFlow<()>) {
+        let Some(source) = self.source() else { return };
+
+        let mut served = 0;
+        source.visit(places, true, |_, value| {
+            let Some(value) = value else { return ControlFlow::Break(()) };
+            served += 1;
+            visit(value.json)
+        });
+        self.served.fetch_add(served, Ordering::Relaxed);
+    }
+
+    /// Compares PUTs with the stored values of their documents, unless those seem to be new.
+    pub(super) async fn compare(
+        self: &Arc<Self>,
+        channels: &Channels,
+        mut puts: Creations,
+    ) -> Result<Creations, Stopped> {
+        // An import mostly has either new or known documents, and the engine is right either way.
+        let has_value = |id: &DocumentId| self.is_open() && !self.lacks(id);
+        if !puts.ids().next().is_some_and(has_value) && !puts.ids().next_back().is_some_and(has_value) {
+            return Ok(puts);
+        }
+
+        let values = self.clone();
+        let compare = move |_: &dyn Storage| {
+            if let Some(source) = values.source() {
+                let places: Vec<Place> = puts.ids().map_while(|id| source.locator.place(id)).collect();
+                source.visit(&places, true, |index, value| {
+                    if let Some(value) = value {
+                        puts.compare(index, value.json, value.sequence, value.is_conflict_free);
+                    }
+                    ControlFlow::Continue(())
+                });
+            }
+            puts
+        };
+        channels.with_storage(compare).await
     }
 
     pub(super) fn served(&self) -> u64 {
@@ -209,17 +251,40 @@ impl ValueSource<'_> {
         }
 
         let mut values = Vec::with_capacity(places.len());
-        for (place, lookup) in places.iter().zip(self.storage.look_up_values(&places, bytes_max, may_block)) {
-            let value = match lookup {
-                ValueLookup::Found { record, value } => StoredValue::read(place, &record, &value),
-                ValueLookup::WouldBlock if !may_block => break,
-                ValueLookup::WouldBlock | ValueLookup::Missing => None,
-            };
-
-            // The store can be ahead of the engine, and a read must not show what a later list would lack.
-            values.push(value.filter(|value| value.sequence <= self.sequence));
-        }
+        let mut bytes = 0;
+        self.visit(&places, may_block, |_, value| {
+            bytes += value.as_ref().map_or(0, |value| value.json.len());
+            values.push(value.map(|value| value.to_stored(Bytes::copy_from_slice(value.json))));
+            if bytes < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
         values
+    }
+
+    /// Visits the values of `places` with their indexes, until `visit` breaks. Unless `may_block`, it stops where it
+    /// would need the disk. Lists, feeds, exports and single reads all get their values here.
+    fn visit(
+        &self,
+        places: &[Place],
+        may_block: bool,
+        mut visit: impl FnMut(usize, Option<ValueView<'_>>) -> ControlFlow<()>,
+    ) {
+        let mut index = 0;
+        let mut flow = ControlFlow::Continue(());
+        while index < places.len() && flow.is_continue() {
+            self.storage.visit_values(&places[index..], may_block, &mut |rows| {
+                flow = match rows {
+                    ValueRows::Found { record, value } => {
+                        // The store can be ahead of the engine, and a read must not show what a later list would lack.
+                        let value = ValueView::read(&places[index], record, value);
+                        visit(index, value.filter(|value| value.sequence <= self.sequence))
+                    }
+                    ValueRows::WouldBlock if !may_block => ControlFlow::Break(()),
+                    ValueRows::WouldBlock | ValueRows::Missing => visit(index, None),
+                };
+                index += 1;
+                flow
+            });
+        }
     }
 }
 

@@ -7,11 +7,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use knot_engine::storage::{Query, Table, Write};
+use knot_engine::storage::{DocumentsQuery, Query, Table, Write};
 
 use super::error::StorageError;
 use super::stats::StoreStats;
-use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
+use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup, ValueVisitor};
 
 /// A store that keeps startup writes in memory while the disk is full.
 #[derive(Debug)]
@@ -122,8 +122,12 @@ impl<S: Storage> Storage for DeferredStart<S> {
         self.inner.look_up_value(place, may_block)
     }
 
-    fn look_up_values(&self, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
-        self.inner.look_up_values(places, bytes_max, may_block)
+    fn visit_values(&self, places: &[Place], may_block: bool, visit: ValueVisitor<'_>) {
+        self.inner.visit_values(places, may_block, visit);
+    }
+
+    fn scan_documents(&self, query: &DocumentsQuery) -> Result<Scan, StorageError> {
+        self.inner.scan_documents(query)
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use knot_engine::storage::{Query, Table, Write};
+use knot_engine::storage::{DocumentsQuery, Query, Table, Write};
 use redb::StorageBackend;
 
 use super::background::BackgroundThread;
@@ -23,7 +23,7 @@ use super::migration::{Migration, Switch};
 use super::names::FORMAT_VERSION;
 use super::segments::{SegmentFolder, SegmentStore};
 use super::stats::StoreStats;
-use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
+use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup, ValueVisitor};
 use super::tree::{TreeFiles, TreeStore};
 use crate::hooks::Defect;
 
@@ -217,8 +217,12 @@ impl Storage for JournaledStorage {
         self.switch.current().look_up_value(place, may_block)
     }
 
-    fn look_up_values(&self, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
-        self.switch.current().look_up_values(places, bytes_max, may_block)
+    fn visit_values(&self, places: &[Place], may_block: bool, visit: ValueVisitor<'_>) {
+        self.switch.current().visit_values(places, may_block, visit);
+    }
+
+    fn scan_documents(&self, query: &DocumentsQuery) -> Result<Scan, StorageError> {
+        self.switch.current().scan_documents(query)
     }
 }
 

@@ -20,11 +20,13 @@
 //! | [`files`] | the interface to the file system |
 //! | [`frame`], [`rows`], [`entry`], [`commit`] | the encoding of a commit |
 //! | [`segment`], [`manifest`], [`salt`] | the files, and the copies that let the store tell what damage has cost |
-//! | [`sorted`], [`index`], [`read`], [`values`] | finding and reading rows |
+//! | [`sorted`], [`index`], [`read`] | finding and reading rows |
+//! | [`stretches`], [`values`], [`changes`] | reading many documents with few system calls |
 //! | [`recovery`], [`replay`], [`loss`] | the start, which reads the segments again, and what replaces damaged rows |
 //! | [`log`], [`health`], [`space`] | the open store: commits, checkpoints and the reserve |
 //! | [`compaction`], [`scrub`], [`maintenance`] | the background work |
 
+mod changes;
 mod commit;
 mod compaction;
 mod entry;
@@ -47,11 +49,13 @@ mod scrub;
 mod segment;
 mod sorted;
 mod space;
+mod stretches;
 #[cfg(test)]
 mod tests;
 mod values;
 
 use std::io;
+use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -60,7 +64,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use knot_engine::knob;
-use knot_engine::storage::{Query, Table, Write};
+use knot_engine::storage::{DocumentsQuery, Query, Table, Write};
 
 use self::commit::Packing;
 pub(super) use self::files::Directory;
@@ -77,7 +81,7 @@ use super::background::BackgroundThread;
 use super::error::{StorageError, open_error};
 use super::lock;
 use super::stats::StoreStats;
-use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
+use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup, ValueVisitor};
 use crate::hooks::Defect;
 
 const SNAPSHOTS_MAX: usize = 4;
@@ -419,11 +423,20 @@ impl Storage for SegmentStore {
     }
 
     fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
-        self.look_up_values(&[*place], usize::MAX, may_block).pop().unwrap_or(ValueLookup::Missing)
+        let mut lookup = ValueLookup::Missing;
+        self.visit_values(&[*place], may_block, &mut |rows| {
+            lookup = rows.into();
+            ControlFlow::Break(())
+        });
+        lookup
     }
 
-    fn look_up_values(&self, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
-        values::look_up(&self.log, places, bytes_max, may_block)
+    fn visit_values(&self, places: &[Place], may_block: bool, visit: ValueVisitor<'_>) {
+        values::visit(&self.log, places, may_block, visit);
+    }
+
+    fn scan_documents(&self, query: &DocumentsQuery) -> Result<Scan, StorageError> {
+        changes::scan(&self.log, query)
     }
 }
 

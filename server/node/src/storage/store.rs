@@ -6,7 +6,8 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use knot_engine::storage::{LOST_COMMITS_KEY, Query, Table, Write};
+use knot_engine::prefix_end;
+use knot_engine::storage::{DocumentsQuery, LOST_COMMITS_KEY, Query, Table, Write};
 
 use super::error::StorageError;
 use super::names::SALVAGED_KEY;
@@ -130,11 +131,49 @@ pub trait Storage: Send + Sync + 'static {
         ValueLookup::Missing
     }
 
-    /// Like [`Storage::look_up_value`] for the first of `places`, in order. It answers for at least one, if there are
-    /// any, and for no further one once the values have `bytes_max`.
+    /// Like [`Storage::look_up_value`] for the first of `places`, in order, until `visit` breaks. It visits at least one,
+    /// if there are any.
     #[doc(hidden)]
-    fn look_up_values(&self, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
-        take_lookups(places.iter().map(|place| self.look_up_value(place, may_block)), bytes_max)
+    fn visit_values(&self, places: &[Place], may_block: bool, visit: ValueVisitor<'_>) {
+        for place in places {
+            let lookup = self.look_up_value(place, may_block);
+            let rows = match &lookup {
+                ValueLookup::Found { record, value } => ValueRows::Found { record, value },
+                ValueLookup::Missing => ValueRows::Missing,
+                ValueLookup::WouldBlock => ValueRows::WouldBlock,
+            };
+            if visit(rows).is_break() {
+                return;
+            }
+        }
+    }
+
+    /// Reads the changes of several documents, skipping damaged rows. The rows are in the order of the query.
+    ///
+    /// # Errors
+    /// If a read fails.
+    #[doc(hidden)]
+    fn scan_documents(&self, query: &DocumentsQuery) -> Result<Scan, StorageError> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for (index, place) in query.places.iter().enumerate() {
+            if index > 0 && bytes >= query.bytes_max.max(1) {
+                return Ok(Scan { entries, complete: false });
+            }
+
+            let first = if index == 0 { query.skipped_changes } else { 0 };
+            let start = [&place[..], &first.to_be_bytes()].concat().into();
+            let end = prefix_end(place).unwrap_or_default().into();
+            let bytes_max = query.bytes_max.saturating_sub(bytes);
+            let scan = self.scan(&Query { table: Table::Changes, start, end, bytes_max })?;
+
+            bytes += scan.entries.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+            entries.extend(scan.entries);
+            if !scan.complete {
+                return Ok(Scan { entries, complete: false });
+            }
+        }
+        Ok(Scan { entries, complete: true })
     }
 }
 
@@ -161,20 +200,29 @@ pub enum ValueLookup {
     WouldBlock,
 }
 
-/// Takes lookups until their values have `bytes_max`, and at least one.
-pub(super) fn take_lookups(lookups: impl ExactSizeIterator<Item = ValueLookup>, bytes_max: usize) -> Vec<ValueLookup> {
-    let mut taken = Vec::with_capacity(lookups.len());
-    let mut bytes = 0;
-    for lookup in lookups {
-        if let ValueLookup::Found { value, .. } = &lookup {
-            bytes += value.len();
-        }
-        taken.push(lookup);
-        if bytes >= bytes_max {
-            break;
+/// A [`ValueLookup`] that borrows its rows.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub enum ValueRows<'a> {
+    Found { record: &'a [u8], value: &'a [u8] },
+    Missing,
+    WouldBlock,
+}
+
+/// The argument of [`Storage::visit_values`].
+#[doc(hidden)]
+pub type ValueVisitor<'a> = &'a mut dyn FnMut(ValueRows<'_>) -> ControlFlow<()>;
+
+impl From<ValueRows<'_>> for ValueLookup {
+    fn from(rows: ValueRows<'_>) -> Self {
+        match rows {
+            ValueRows::Found { record, value } => {
+                Self::Found { record: Bytes::copy_from_slice(record), value: Bytes::copy_from_slice(value) }
+            }
+            ValueRows::Missing => Self::Missing,
+            ValueRows::WouldBlock => Self::WouldBlock,
         }
     }
-    taken
 }
 
 /// A read-only view of a store at one moment. Later commits do not affect it.

@@ -21,8 +21,10 @@ use knot_domain::accounts::Access;
 use knot_domain::documents::dry_run::DryRun;
 use knot_domain::documents::large;
 use knot_domain::documents::write::{Deadline, Mode, WriteOptions};
-use knot_engine::documents::Edit;
+use knot_engine::documents::{Creations, DocumentId, Edit};
+use knot_engine::knob;
 use knot_formats::import::{Parser, Record};
+use knot_formats::json::{self, Flat};
 use knot_node::handle::{CausalContext, GROUP_BYTES, GROUP_EDITS};
 use serde_json::{Map, Value};
 use tokio::sync::{Notify, mpsc};
@@ -37,6 +39,8 @@ use super::{body, documents, grants, guard, query};
 
 /// How many groups of one request may wait for their answers.
 const GROUPS_MAX: usize = 128;
+/// A prepared PUT is less work than another edit, so a group has room for more of them.
+const GROUP_PUTS: usize = 512;
 /// A client that pauses this long may be waiting for answers.
 const PAUSE: Duration = Duration::from_millis(250);
 const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,6 +79,8 @@ async fn write(
         target,
         deadline,
         parser,
+        flat: Flat::default(),
+        has_records: false,
         dry_run: DryRun::default(),
         respond,
     };
@@ -92,9 +98,26 @@ struct Upload {
     target: Target,
     deadline: Deadline,
     parser: Parser,
+    /// The value of the latest envelope. All of them reuse its memory.
+    flat: Flat,
+    has_records: bool,
     dry_run: DryRun,
     /// Starts the response.
     respond: Arc<Notify>,
+}
+
+/// The edits of one group.
+enum Edits {
+    Puts(Puts),
+    Records(Vec<Record>),
+}
+
+/// Records that replace small documents, prepared for the case that those are new.
+struct Puts {
+    creations: Creations,
+    /// The line of each record.
+    lines: Vec<u64>,
+    bytes: usize,
 }
 
 impl Upload {
@@ -144,12 +167,20 @@ impl Upload {
     async fn submit_parsed(&mut self, groups: &mpsc::Sender<Group>) -> Result<ControlFlow<()>, ApiError> {
         loop {
             let mut records = Vec::new();
-            let has_more = self.fill_group(&mut records);
-            if !records.is_empty() {
+            let puts = self.prepare_puts(&mut records);
+            let is_full = puts.as_ref().is_some_and(Puts::is_full);
+            let has_more = if is_full && records.is_empty() { Ok(true) } else { self.fill_group(&mut records) };
+
+            for edits in
+                puts.map(Edits::Puts).into_iter().chain((!records.is_empty()).then_some(Edits::Records(records)))
+            {
                 // Reserve first, so that every submitted edit is answered.
                 let Ok(slot) = groups.reserve().await else { return Ok(ControlFlow::Break(())) };
                 self.reauthorize().await?;
-                slot.send(self.submit(records).await?);
+                slot.send(match edits {
+                    Edits::Puts(puts) => self.submit_puts(puts).await?,
+                    Edits::Records(records) => self.submit(records).await?,
+                });
             }
             tokio::task::yield_now().await;
 
@@ -178,13 +209,47 @@ impl Upload {
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
+    fn prepares_puts(&self) -> bool {
+        self.target.replaces() && !self.target.is_dry_run
+    }
+
+    /// Prepares the next records, as long as they are envelopes of small documents. If that has taken a record of
+    /// another kind, it goes into `records`.
+    fn prepare_puts(&mut self, records: &mut Vec<Record>) -> Option<Puts> {
+        if !self.prepares_puts() {
+            return None;
+        }
+
+        let creations = Creations::new(self.target.scope.clone(), &self.target.collection);
+        let mut puts = Puts { creations, lines: Vec::new(), bytes: 0 };
+        while !puts.is_full()
+            && let Some(envelope) = self.parser.poll_envelope()
+        {
+            if !json::read_flat(envelope.value, &mut self.flat) || !puts.creations.push(envelope.key, &self.flat) {
+                records.push(envelope.parse());
+                break;
+            }
+            puts.lines.push(envelope.line);
+            puts.bytes += envelope.text.len();
+        }
+        (!puts.lines.is_empty()).then_some(puts)
+    }
+
     /// Moves parsed records into `records`, and returns whether the group is full. A large record fills it.
+    ///
+    /// The group takes envelopes too, or a mixed input would end up in tiny groups.
     fn fill_group(&mut self, records: &mut Vec<Record>) -> Result<bool, RequestError> {
+        if records.last().is_some_and(is_large) {
+            return Ok(true);
+        }
+
         let mut bytes = 0;
         while records.len() < GROUP_EDITS && bytes < GROUP_BYTES {
             let Some(record) = self.parser.poll_record().map_err(RequestError::Import)? else { return Ok(false) };
+            // The first record shows the parser the form of the envelopes, so the next ones can be prepared.
+            let is_first = !std::mem::replace(&mut self.has_records, true);
             bytes += record.bytes;
-            let is_last = is_large(&record);
+            let is_last = is_large(&record) || (is_first && self.prepares_puts());
             records.push(record);
             if is_last {
                 break;
@@ -208,6 +273,14 @@ impl Upload {
         Ok(())
     }
 
+    async fn submit_puts(&mut self, Puts { creations, lines, bytes }: Puts) -> Result<Group, ApiError> {
+        let line = |(number, id): (u64, &DocumentId)| Line { number, document: Ok(id.clone()), is_delete: false };
+        let lines = lines.into_iter().zip(creations.ids()).map(line).collect();
+        let outcomes =
+            self.api.documents.put_all(&self.access, self.target.puts(creations), bytes, self.deadline).await?;
+        Ok(Group { lines, outcomes })
+    }
+
     /// Submits one group. An invalid record gets a line in the group, but no edit.
     async fn submit(&mut self, records: Vec<Record>) -> Result<Group, ApiError> {
         let bytes = records.iter().map(|record| record.bytes).sum();
@@ -227,6 +300,12 @@ impl Upload {
         let mode = if self.target.is_dry_run { Mode::DryRun(&mut self.dry_run) } else { Mode::Bulk { bytes } };
         let options = WriteOptions { mode, deadline: self.deadline, ..WriteOptions::default() };
         Ok(Group { lines, outcomes: self.api.documents.write_all(&self.access, edits, options).await? })
+    }
+}
+
+impl Puts {
+    fn is_full(&self) -> bool {
+        self.lines.len() >= knob!("bulk_puts", GROUP_PUTS) || self.bytes >= GROUP_BYTES
     }
 }
 

@@ -6,15 +6,16 @@ use std::mem;
 use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
-use axum::http::{HeaderName, HeaderValue, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
+use knot_api::bulk::EXPORT_LINES;
 use knot_domain::accounts::Access;
 use knot_domain::documents::list::{self, CHUNK_BYTES, ListRequest, Listed, Page, PageJson};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
-use super::state::Shared;
+use super::state::{Api, Shared};
 use super::{path, query};
 
 /// Names the field whose index a list has used.
@@ -24,7 +25,12 @@ pub async fn list(
     State(api): State<Shared>,
     Extension(access): Extension<Access>,
     uri: Uri,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
+    if headers.get(header::ACCEPT).is_some_and(|accepted| accepted == EXPORT_LINES) {
+        return export(&api, &access, &uri).await;
+    }
+
     let (scope, collection) = path::collection(uri.path())?;
     let (query, [conditions, keys]) = query::parse_repeating(&uri, ["where", "key"])?;
     let request = ListRequest { scope, collection, query, conditions, keys };
@@ -38,6 +44,27 @@ pub async fn list(
         response.headers_mut().insert(INDEX_HEADER, field);
     }
     Ok(response)
+}
+
+/// The parameters of a list that an export has too.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExportQuery {
+    #[serde(default)]
+    prefix: String,
+    after: Option<String>,
+}
+
+async fn export(api: &Api, access: &Access, uri: &Uri) -> Result<Response, ApiError> {
+    let ExportQuery { prefix, after } = query::parse(uri)?;
+    let mut page =
+        list::export(api.documents.holdings(), access, path::collection(uri.path())?, &prefix, after).await?;
+
+    // An error in the first chunk can still fail the request.
+    let first = page.next().await?;
+    let rest = stream::unfold(Box::new(page), async |mut page| Some((page.next().await.ok()??, page)));
+    let body = Body::from_stream(stream::iter(first).chain(rest).map(Ok::<_, Infallible>));
+    Ok(([(header::CONTENT_TYPE, EXPORT_LINES), (header::CACHE_CONTROL, "no-store")], body).into_response())
 }
 
 pub(super) fn json_response(body: Body) -> Response {

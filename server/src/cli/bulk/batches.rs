@@ -10,7 +10,7 @@ use std::mem;
 
 use knot_api::bulk::BulkRecord;
 use knot_engine::documents::Scope;
-use knot_formats::import::{Entry, Parser, Problem, Record};
+use knot_formats::import::{Entry, Envelope, Parser, Problem, Record};
 use tokio::sync::mpsc;
 
 use super::checkpoint::Checkpoint;
@@ -30,6 +30,8 @@ const READ_BYTES: usize = 64 << 10;
 pub(super) struct Batch {
     /// `None` if no record is valid.
     pub(super) collection: Option<Collection>,
+    /// The collection that the last record has named itself.
+    source: Option<(Scope, String)>,
     pub(super) body: Vec<u8>,
     /// The input line of each record in `body`.
     pub(super) lines: Vec<u64>,
@@ -67,6 +69,8 @@ pub(super) struct Batcher {
     /// The number of records at which the current batch is full.
     batch_records: usize,
     hasher: blake3::Hasher,
+    /// The collection of the last hashed record.
+    hashed_collection: Option<Collection>,
     records: u64,
     read_bytes: u64,
 }
@@ -83,6 +87,7 @@ impl Batcher {
             grouping: None,
             batch_records: FIRST_BATCH_RECORDS,
             hasher: blake3::Hasher::new(),
+            hashed_collection: None,
             records: 0,
             read_bytes: 0,
         };
@@ -125,9 +130,7 @@ impl Batcher {
             input.consume(bytes);
             self.read_bytes += bytes as u64;
 
-            while let Some(record) = self.parser.poll_record().map_err(invalid)? {
-                self.add(record)?;
-            }
+            while self.add_next()? {}
             if bytes == 0 {
                 break;
             }
@@ -136,14 +139,38 @@ impl Batcher {
         if self.records < self.resumed.counts.total() { Err(input_changed()) } else { Ok(()) }
     }
 
-    fn add(&mut self, Record { line, entry, .. }: Record) -> Result<(), CliError> {
+    /// Adds the next record, and returns whether there was one.
+    fn add_next(&mut self) -> Result<bool, CliError> {
+        // A dry run holds its records back, by document.
+        if self.grouping.is_none()
+            && let Some(Envelope { line, text, source, .. }) = self.parser.poll_envelope()
+        {
+            // The line of an export passes through, and the server checks its document.
+            if self.batch.collection.is_some() && self.batch.source.as_ref() == source {
+                self.batch.push(line, text);
+            } else {
+                let (source, text) = (source.cloned(), text.to_vec());
+                let collection = self.destination.resolve(source.clone())?;
+                self.append(Encoded { line, source, collection, text });
+            }
+            return self.on_added(line).map(|()| true);
+        }
+
+        let Some(Record { line, entry, .. }) = self.parser.poll_record().map_err(invalid)? else { return Ok(false) };
         match entry {
             Ok(entry) => self.add_entry(line, entry)?,
             Err(problem) => self.batch.failures.push((line, format!("{:.1000}", problem.to_string()))),
         }
+        self.on_added(line).map(|()| true)
+    }
+
+    fn on_added(&mut self, line: u64) -> Result<(), CliError> {
         self.records += 1;
 
         let skipped = self.resumed.counts.total();
+        if self.records <= skipped {
+            self.hash_batch();
+        }
         if self.records == skipped && self.hasher.finalize() != self.resumed.digest {
             return Err(input_changed());
         }
@@ -164,10 +191,9 @@ impl Batcher {
     }
 
     fn add_entry(&mut self, line: u64, Entry { source, key, value }: Entry) -> Result<(), CliError> {
-        let collection = self.destination.resolve(source)?;
-        let mut text = serde_json::to_vec(&BulkRecord::new(key.clone(), value)).expect("JSON values serialize");
-        text.push(b'\n');
-        let record = Encoded { line, collection, text };
+        let collection = self.destination.resolve(source.clone())?;
+        let text = serde_json::to_vec(&BulkRecord::new(key.clone(), value)).expect("JSON values serialize");
+        let record = Encoded { line, source, collection, text };
         match &mut self.grouping {
             Some(grouping) => grouping.push(key, record),
             None => self.append(record),
@@ -176,14 +202,24 @@ impl Batcher {
     }
 
     /// Adds a record to the batch. A request has one collection, so another collection starts a new batch.
-    fn append(&mut self, Encoded { line, collection, text }: Encoded) {
+    fn append(&mut self, Encoded { line, source, collection, text }: Encoded) {
         if self.batch.collection.as_ref().is_some_and(|current| *current != collection) {
             self.flush();
         }
-        self.hasher.update(collection.to_string().as_bytes()).update(&text);
-        self.batch.body.extend(text);
-        self.batch.lines.push(line);
+        self.batch.push(line, &text);
+        self.batch.source = source;
         self.batch.collection = Some(collection);
+    }
+
+    /// Adds the batch to the hash, which does not depend on where batches end. Call it once for each batch.
+    fn hash_batch(&mut self) {
+        if let Some(collection) = &self.batch.collection
+            && self.hashed_collection.as_ref() != Some(collection)
+        {
+            self.hasher.update(collection.to_string().as_bytes());
+            self.hashed_collection = Some(collection.clone());
+        }
+        self.hasher.update(&self.batch.body);
     }
 
     /// Moves the records of a dry run into batches, and splits no group between two of them.
@@ -205,11 +241,20 @@ impl Batcher {
 
     fn flush(&mut self) {
         self.batch.warnings.extend(self.parser.take_warnings());
+        self.hash_batch();
         let digest = self.hasher.finalize().into();
         let batch = Batch { digest, read_bytes: self.read_bytes, ..mem::take(&mut self.batch) };
         // If the import has stopped, `read` sees the closed channel and ends.
         let _ = self.batches.blocking_send(batch);
         self.batch_records = BATCH_RECORDS.min(2 * self.batch_records);
+    }
+}
+
+impl Batch {
+    fn push(&mut self, line: u64, text: &[u8]) {
+        self.body.extend_from_slice(text);
+        self.body.push(b'\n');
+        self.lines.push(line);
     }
 }
 

@@ -7,15 +7,17 @@ use std::time::Duration;
 use hyper::Method;
 use hyper::body::Bytes;
 use knot_api::build;
-use knot_api::bulk::{self, BulkQuery, BulkSummary, JSON_LINES};
+use knot_api::bulk::{self, BulkQuery, BulkSummary, EXPORT_LINES, JSON_LINES};
 use knot_api::documents::{ListQuery, PAGE_ROWS_MAX, collection_path};
+use knot_engine::documents::Scope;
+use knot_formats::export::LineFormat;
 use knot_formats::import::Counts;
 use knot_formats::json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::sync::mpsc;
 
-use crate::cli::client::{Ask, Client};
+use crate::cli::client::{Ask, Client, with_query};
 use crate::cli::error::CliError;
 use crate::cli::output::{printable, warn_of_typos};
 
@@ -95,6 +97,13 @@ fn parse_page<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, String> {
     })
 }
 
+/// A response to a listing.
+struct Page {
+    /// The lines of an export, which come before the page itself.
+    lines: Bytes,
+    body: Bytes,
+}
+
 /// The field of a page that leads to the next one.
 #[derive(Deserialize)]
 struct PageLink {
@@ -119,6 +128,11 @@ impl PageLink {
 /// Takes the documents of a listing in key order, one page at a time. It runs on a thread that may block.
 pub(super) trait PageVisitor: Send + 'static {
     fn visit(&mut self, page: Vec<RawDocument<'_>>) -> Result<(), CliError>;
+
+    /// Takes documents that the server has sent as the lines of an export. It does so only if values are listed.
+    fn visit_lines(&mut self, _lines: &[u8]) -> Result<(), CliError> {
+        Ok(())
+    }
 }
 
 /// Ignores the documents.
@@ -138,13 +152,14 @@ impl PageVisitor for Vec<String> {
 
 /// Parses and visits pages until the channel closes.
 fn visit_pages<V: PageVisitor>(
-    mut pages: mpsc::Receiver<Bytes>,
+    mut pages: mpsc::Receiver<Page>,
     mut visitor: V,
     client: &Client,
 ) -> Result<(V, Omissions), CliError> {
     let mut omissions = Omissions::default();
-    while let Some(body) = pages.blocking_recv() {
+    while let Some(Page { lines, body }) = pages.blocking_recv() {
         let page: RawPage<'_> = parse_page(&body).map_err(|why| client.malformed(why))?;
+        visitor.visit_lines(&lines)?;
         visitor.visit(page.data)?;
         omissions.damaged_keys.extend(page.damaged);
         omissions.is_incomplete |= page.incomplete;
@@ -176,7 +191,7 @@ impl Collection {
         &self,
         client: &Client,
         options: ListOptions<'_>,
-        pages: mpsc::Sender<Bytes>,
+        pages: mpsc::Sender<Page>,
     ) -> Result<(), CliError> {
         let mut query = build!(ListQuery {
             prefix: options.prefix.to_owned(),
@@ -186,14 +201,27 @@ impl Collection {
         });
         warn_of_typos(options.conditions, None);
 
+        let format = self.line_format();
+        let mut takes_lines = options.with_values && options.conditions.is_empty();
         let mut client = client.clone();
         while let Ok(slot) = pages.reserve().await {
-            let body = client.fetch(Ask::new(Method::GET, self.path()).parameters(&query)?).await?;
+            let ask = if takes_lines {
+                let prefix = Some(query.prefix.clone()).filter(|prefix| !prefix.is_empty());
+                let path = with_query(&self.path(), &[("prefix", prefix), ("after", query.after.clone())]);
+                Ask::new(Method::GET, path).header("accept", Some(EXPORT_LINES))?
+            } else {
+                Ask::new(Method::GET, self.path()).parameters(&query)?
+            };
+
+            let mut body = client.fetch(ask).await?;
+            let lines = body.split_to(format.split_page(&body).0.len());
+            // An earlier release sends an ordinary page instead, of the default size.
+            takes_lines &= !lines.is_empty();
             let link = PageLink::parse(&body).map_err(|why| client.malformed(why))?;
             // All pages must come from one server, because another may lag behind.
             client = client.pinned();
 
-            slot.send(body);
+            slot.send(Page { lines, body });
             query.after = match link.next {
                 None => break,
                 next if next > query.after => next,
@@ -227,6 +255,11 @@ impl Collection {
             .into_iter()
             .map(|record| (usize::try_from(record.index).unwrap_or(usize::MAX), message(record.error, record.hint)));
         Ok(Written { counts, failures: failures.collect() })
+    }
+
+    pub(super) fn line_format(&self) -> LineFormat {
+        let scope = self.zone.as_deref().map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
+        LineFormat::new(&scope, &self.name)
     }
 
     fn path(&self) -> String {

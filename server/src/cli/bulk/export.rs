@@ -7,14 +7,14 @@ use hyper::Method;
 use knot_api::build;
 use knot_api::cluster::MemberList;
 use knot_api::documents::{CollectionList, CollectionsQuery};
-use serde_json::json;
+use knot_formats::export::{LineFormat, count_lines};
 use serde_json::value::RawValue;
 
 use super::collection::{Collection, ListOptions, PageVisitor, RawDocument};
 use crate::cli::client::{Ask, Client, ClientArgs};
 use crate::cli::doc::INCOMPLETE;
 use crate::cli::error::CliError;
-use crate::cli::output::{print_streamed, printable};
+use crate::cli::output::{print_bytes, printable};
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot doc export users > users.jsonl
@@ -78,9 +78,9 @@ async fn export_collection(
     options: ListOptions<'_>,
     totals: &mut Totals,
 ) -> Result<(), CliError> {
-    let format = LineFormat::new(collection.zone.as_deref(), &collection.name);
+    let format = collection.line_format();
     let (printer, omissions) =
-        collection.list(client, options, Printer { format, text: String::new(), printed: 0 }).await?;
+        collection.list(client, options, Printer { format, text: Vec::new(), printed: 0 }).await?;
 
     totals.exported += printer.printed;
     totals.is_incomplete |= omissions.is_incomplete;
@@ -119,30 +119,11 @@ fn report(
     Ok(())
 }
 
-/// Formats the lines of one collection, such as `{"zone":"au","collection":"users","key":"ann","value":{}}`.
-pub(in crate::cli) struct LineFormat {
-    /// The text before the key, which all lines share.
-    prefix: String,
-}
-
-impl LineFormat {
-    pub(in crate::cli) fn new(zone: Option<&str>, collection: &str) -> Self {
-        let zone = zone.map(|zone| format!("\"zone\":{},", json!(zone))).unwrap_or_default();
-        Self { prefix: format!("{{{zone}\"collection\":{},\"key\":", json!(collection)) }
-    }
-
-    /// Appends the line of one document, with its line break. `value` must be compact JSON.
-    pub(in crate::cli) fn append(&self, text: &mut String, key: &str, value: &str) {
-        let key = serde_json::to_string(key).unwrap_or_default();
-        text.extend([self.prefix.as_str(), key.as_str(), ",\"value\":", value, "}\n"]);
-    }
-}
-
 /// Prints one line for each document. Servers send compact JSON, so values are copied.
 struct Printer {
     format: LineFormat,
     /// The lines of one page. All pages reuse its memory.
-    text: String,
+    text: Vec<u8>,
     printed: usize,
 }
 
@@ -150,11 +131,16 @@ impl PageVisitor for Printer {
     fn visit(&mut self, page: Vec<RawDocument<'_>>) -> Result<(), CliError> {
         self.text.clear();
         for RawDocument { key, value } in &page {
-            self.format.append(&mut self.text, key, value.map_or("null", RawValue::get));
+            self.format.append(&mut self.text, key, value.map_or("null", RawValue::get).as_bytes());
         }
 
         self.printed += page.len();
-        self.text.strip_suffix('\n').map_or(Ok(()), print_streamed)
+        print_bytes(&self.text)
+    }
+
+    fn visit_lines(&mut self, lines: &[u8]) -> Result<(), CliError> {
+        self.printed += count_lines(lines);
+        print_bytes(lines)
     }
 }
 

@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::mem;
 
+use knot_engine::documents::Scope;
+
 use super::collection::Collection;
 
 pub(super) const HELD_BYTES_MAX: usize = 256 << 20;
@@ -14,7 +16,10 @@ const RECORD_BYTES: usize = 256;
 /// A record as the server receives it.
 pub(super) struct Encoded {
     pub(super) line: u64,
+    /// The collection that the record names itself.
+    pub(super) source: Option<(Scope, String)>,
     pub(super) collection: Collection,
+    /// One line, without its end.
     pub(super) text: Vec<u8>,
 }
 

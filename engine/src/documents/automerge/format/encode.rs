@@ -15,6 +15,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use self::columns::{EncodedColumns, OpTable, prefixed, signed, unsigned};
+pub(crate) use self::creation::FirstEnvelope;
 use super::chunk::{
     CHANGE_NAME_BYTES_MAX, CHANGE_PREDECESSORS_MAX, CHECKSUM_BYTES, CHUNK_CHANGE, DELETE_MESSAGE, MAGIC, hash, sha256,
 };
@@ -144,7 +145,10 @@ impl Envelope<'_> {
             prefixed(&mut body, other);
         }
         columns.write(&mut body);
-        frame(&body)
+
+        let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + body.len());
+        let hash = append_chunk(&mut chunk, &[&body]);
+        (chunk, hash)
     }
 }
 
@@ -162,7 +166,7 @@ fn other_authors<'a>(ops: impl Iterator<Item = &'a Op>, own: &[Author]) -> Vec<A
     others.into_iter().collect()
 }
 
-/// The hash that [`frame`] gives a body of these parts. Its length must fit one byte of LEB128.
+/// The hash that [`append_chunk`] gives a body of these parts. Its length must fit one byte of LEB128.
 pub(super) fn short_hash(parts: [&[u8]; 3]) -> ChangeHash {
     let length = i8::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).expect("a short body");
     let mut hashed = SmallVec::<u8, 64>::from([CHUNK_CHANGE, length.cast_unsigned()]);
@@ -172,18 +176,23 @@ pub(super) fn short_hash(parts: [&[u8]; 3]) -> ChangeHash {
     sha256(&hashed)
 }
 
-/// Adds the chunk header.
-fn frame(body: &[u8]) -> (Vec<u8>, ChangeHash) {
-    let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + body.len());
-    chunk.extend(MAGIC);
-    chunk.extend([0; CHECKSUM_BYTES]);
-    chunk.push(CHUNK_CHANGE);
-    unsigned(&mut chunk, body.len() as u64);
-    chunk.extend_from_slice(body);
+/// Appends the chunk whose body consists of these parts, and returns its hash.
+#[inline]
+fn append_chunk(out: &mut Vec<u8>, body: &[&[u8]]) -> ChangeHash {
+    let start = out.len();
+    out.extend(MAGIC);
+    out.extend([0; CHECKSUM_BYTES]);
+    out.push(CHUNK_CHANGE);
+    unsigned(out, body.iter().map(|part| part.len() as u64).sum());
+    for part in body {
+        out.extend_from_slice(part);
+    }
 
-    let hash = hash(&chunk);
+    let chunk = &mut out[start..];
+    let hash = hash(chunk);
     chunk[MAGIC.len()..][..CHECKSUM_BYTES].copy_from_slice(&hash.0[..CHECKSUM_BYTES]);
+
     #[cfg(feature = "self-checks")]
     assert_eq!(automerge::Change::try_from(&chunk[..]).ok().map(|change| change.hash().0), Some(hash.0));
-    (chunk, hash)
+    hash
 }

@@ -21,11 +21,13 @@ use super::chunk::{
 use super::op::{Atom, Author, Id, Op, OpAction, OpKey, Target};
 use crate::documents::{CHANGE_BYTES_MAX, OPERATION_COUNTER_MAX};
 use crate::identity::ChangeHash;
+use crate::time::Wall;
 
 /// A change whose operations are not decoded yet.
 pub(crate) struct Encoded<'a> {
-    /// The number of dependencies.
-    pub(crate) deps: usize,
+    /// The hashes of the dependencies.
+    pub(crate) deps: &'a [[u8; 32]],
+    pub(crate) wall: Wall,
     pub(crate) seq: u64,
     /// The id of the first operation.
     pub(crate) first: Id,
@@ -89,11 +91,11 @@ impl<'a> Encoded<'a> {
 
         let mut reader = chunk::body(bytes)?;
         let deps = usize::try_from(reader.unsigned()?).ok()?;
-        reader.take(deps.checked_mul(size_of::<ChangeHash>())?)?;
+        let (deps, _) = reader.take(deps.checked_mul(size_of::<ChangeHash>())?)?.as_chunks();
         let author: Author = reader.prefixed()?.try_into().ok()?;
         let seq = reader.unsigned()?;
         let start_op = reader.unsigned()?;
-        let _wall = reader.signed()?;
+        let wall = Wall(reader.signed()?);
         let message = reader.text()?;
 
         let other_actors: Vec<Author> =
@@ -111,7 +113,7 @@ impl<'a> Encoded<'a> {
         }
 
         let first = Id { counter: u32::try_from(start_op).ok()?, author };
-        Some(Self { deps, seq, first, message, other_actors, columns })
+        Some(Self { deps, wall, seq, first, message, other_actors, columns })
     }
 
     /// The number of operations.

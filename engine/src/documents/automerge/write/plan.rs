@@ -11,13 +11,14 @@
 
 use std::borrow::Cow;
 
+use knot_json::Flat;
 use serde_json::Map;
 
 use super::draft::Drafted;
 use super::request::Style;
 use super::written::Written;
 use crate::documents::automerge::format::Operations;
-use crate::documents::{Edit, EditRefused, IdempotencyKey, Signature, json};
+use crate::documents::{Edit, EditRefused, IdempotencyKey, JSON_DEPTH_MAX, Signature, json};
 use crate::identity::ChangeHash;
 
 /// The operations of an edit, before its author is chosen. See [`Document::plan`](crate::documents::Document::plan).
@@ -102,6 +103,12 @@ pub(crate) fn creation<'a>(by: Signature<'a>, edit: &Edit) -> Result<Cow<'a, Ope
         Edit::MergePatch(patch) => Cow::Owned(json::merge_patch(Map::new().into(), patch)?),
         Edit::JsonPatch(_) | Edit::Increment { .. } | Edit::Delete => unreachable!("a creation has a value"),
     };
-    let fields = json::fields(&value, by.faults.nodes_max())?;
-    Operations::from_creation(fields).map(Cow::Owned)
+    json::fields(&value, by.faults.nodes_max())?;
+
+    // Within those limits, only a number that is not finite has no copy.
+    let mut flat = Flat::default();
+    if !flat.copy(&value, JSON_DEPTH_MAX, usize::MAX) {
+        return Err(EditRefused::Number(String::new()));
+    }
+    Operations::from_creation(&flat).map(Cow::Owned)
 }

@@ -1,15 +1,16 @@
 //! Finds index records by key, by name and by index position.
 //!
-//! Each way to find a record is an [`Order`] of entry numbers, which the catalog keeps in step with the
+//! Each way to find a record is an [`Order`] or a [`HashOrder`] of entry numbers, which the catalog keeps in step with the
 //! records.
 //!
 //! A key begins with eight bytes that all keys of one scope share, its `tag`. A collection is identified by a number.
 //! The [`Sorter`] reads a sort key eight bytes at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 
 use super::entries::{Entries, EntryNumber, IndexEntry};
-use super::order::{ByKey, ByName, BySequence, Order, OrderMember};
+use super::hash_order::HashOrder;
+use super::order::{ByName, BySequence, Order, OrderMember};
 use super::records::DocumentRecords;
 use super::sort::{Sorter, name_word};
 use crate::identity::words;
@@ -21,7 +22,7 @@ use crate::replication::store::records::{DocKey, DocumentRecord};
 pub(super) struct Catalog {
     records: DocumentRecords,
     /// All documents, in one order for each scope tag.
-    by_key: BTreeMap<u64, Order<ByKey>>,
+    by_key: BTreeMap<u64, HashOrder>,
     by_sequence: Order<BySequence>,
     /// The live documents, in one order for each collection.
     by_name: BTreeMap<u32, Order<ByName>>,
@@ -46,7 +47,7 @@ impl Catalog {
 
         // The sorter holds the result of its latest sort.
         let entries = records.entries();
-        let by_key = sorter.groups().map(|(tag, numbers)| (tag, Order::from_sorted(numbers, entries))).collect();
+        let by_key = sorter.groups().map(|(tag, numbers)| (tag, HashOrder::from_sorted(numbers, entries))).collect();
 
         sorter.sort(entries, |_| true, sequence_word);
         let by_sequence = Order::from_sorted(sorter.numbers(), entries);
@@ -71,6 +72,11 @@ impl Catalog {
 
     pub(super) fn find(&self, key: &DocKey) -> Option<EntryNumber> {
         self.by_key.get(&scope_tag(key))?.get(key, self.records.entries())
+    }
+
+    pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a DocKey>) {
+        let read = keys.filter_map(|key| Some(self.by_key.get(&scope_tag(key))?.prefetch(key)));
+        std::hint::black_box(read.fold(0, |all, read| all ^ read));
     }
 
     pub(super) fn get(&self, key: &DocKey) -> Option<&IndexEntry> {
@@ -153,7 +159,12 @@ impl Catalog {
         self.unlink_by_sequence(number);
         self.unlink_in_collection(number);
         let entries = self.records.entries();
-        remove_from(&mut self.by_key, scope_tag(&entries[number].key), number, entries);
+        if let btree_map::Entry::Occupied(mut order) = self.by_key.entry(scope_tag(&entries[number].key)) {
+            order.get_mut().remove(number, entries);
+            if order.get().is_empty() {
+                order.remove();
+            }
+        }
 
         // The last entry moves into the free slot, so its orders must learn its new number.
         let last = entries.len() - 1;

@@ -15,7 +15,6 @@ use std::fmt::Debug;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use super::entries::{Entries, EntryNumber, IndexEntry, Name};
-use crate::replication::store::records::DocKey;
 
 /// A longer block splits. Tests use short blocks, so that few documents reach every case.
 const BLOCK_MAX: usize = if cfg!(test) { 8 } else { 128 };
@@ -41,14 +40,6 @@ pub(super) trait OrderMember: Copy {
     fn compare(self, key: &Self::Key, entries: &Entries) -> Ordering {
         Self::key(&entries[self.number()]).cmp(key)
     }
-}
-
-/// Sorts the [`DocKey`]s of one scope.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ByKey {
-    /// The start of the name hash. It decides nearly every comparison without the cache miss of reading the entry.
-    hint: u32,
-    number: EntryNumber,
 }
 
 /// Sorts the documents of one collection by name.
@@ -102,11 +93,6 @@ impl<M: OrderMember> Order<M> {
 
     pub(super) const fn is_empty(&self) -> bool {
         self.len == 0
-    }
-
-    pub(super) fn get(&self, key: &M::Key, entries: &Entries) -> Option<EntryNumber> {
-        let block = self.block(key);
-        search(block, key, entries).ok().map(|at| block[at].number())
     }
 
     /// The members from `key` on.
@@ -260,37 +246,6 @@ impl<M: OrderMember> Iterator for Ascending<'_, M> {
         }
         self.block.next().map(|member| member.number())
     }
-}
-
-impl OrderMember for ByKey {
-    type Key = DocKey;
-    type Fence = DocKey;
-
-    fn new(number: EntryNumber, entry: &IndexEntry) -> Self {
-        Self { hint: hint(&entry.key), number }
-    }
-
-    fn number(self) -> EntryNumber {
-        self.number
-    }
-
-    fn key(entry: &IndexEntry) -> &DocKey {
-        &entry.key
-    }
-
-    fn fence(entry: &IndexEntry) -> DocKey {
-        entry.key
-    }
-
-    fn compare(self, key: &DocKey, entries: &Entries) -> Ordering {
-        self.hint.cmp(&hint(key)).then_with(|| entries[self.number].key.cmp(key))
-    }
-}
-
-/// The four bytes after the scope tag.
-const fn hint(key: &DocKey) -> u32 {
-    let [_, _, _, _, _, _, _, _, a, b, c, d, ..] = key.0;
-    u32::from_be_bytes([a, b, c, d])
 }
 
 impl OrderMember for ByName {

@@ -152,7 +152,7 @@ impl KeyRange {
     }
 
     /// The damaged documents of the range that the engine leaves out of its lists.
-    fn damaged(&self, engine: &ServerEngine, after: Option<&str>) -> Omitted {
+    pub(super) fn damaged(&self, engine: &ServerEngine, after: Option<&str>) -> Omitted {
         let damaged = engine.damaged(0, DAMAGED_MAX + 1);
         let has_unnamed = damaged.len() > DAMAGED_MAX || damaged.iter().any(|entry| entry.document.is_none());
         let keys = (damaged.into_iter().filter_map(|entry| entry.document))

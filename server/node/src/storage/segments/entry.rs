@@ -190,15 +190,27 @@ impl<'a> Entry<'a> {
 
     /// Appends the intact rows among `wanted`, in order.
     pub(super) fn read(&self, wanted: &Range<u32>, rows: &mut Vec<(u32, Bytes)>) {
+        self.visit(wanted, |row, bytes| rows.push((row, Bytes::copy_from_slice(bytes))));
+    }
+
+    /// Visits the intact rows among `wanted`, in order.
+    pub(super) fn visit(&self, wanted: &Range<u32>, mut visit: impl FnMut(u32, &[u8])) {
         for item in self.head.items.iter().filter(|item| !overlap(&item.rows, wanted).is_empty()) {
             let Some(stored) = self.verified(item) else { continue };
             match item.codec {
                 Codec::Removed => {}
-                Codec::Plain => rows.push((item.rows.start, Bytes::copy_from_slice(stored))),
-                Codec::Compressed => rows.extend(self.decompress(stored).map(|value| (item.rows.start, value))),
+                Codec::Plain => visit(item.rows.start, stored),
+                Codec::Compressed => {
+                    if let Some(value) = self.decompress(stored, &mut Vec::new()) {
+                        visit(item.rows.start, value);
+                    }
+                }
                 Codec::Packed => {
-                    let unpacked = unpack(&self.head.group, &item.rows, stored);
-                    rows.extend(unpacked.filter(|(row, _)| wanted.contains(row)));
+                    for (row, change) in unpack(&self.head.group, &item.rows, stored) {
+                        if wanted.contains(&row) {
+                            visit(row, &change);
+                        }
+                    }
                 }
             }
         }
@@ -218,12 +230,12 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// A document's stored value, if the entry has it intact.
-    pub(super) fn value(&self) -> Option<Bytes> {
+    /// A document's stored value, if the entry has it intact. `scratch` takes it if it is compressed.
+    pub(super) fn value(&self, scratch: &'a mut Vec<u8>) -> Option<&'a [u8]> {
         let item = self.head.items.first().filter(|item| item.rows.start == VALUE)?;
         match item.codec {
-            Codec::Plain => self.verified(item).map(Bytes::copy_from_slice),
-            Codec::Compressed => self.decompress(self.verified(item)?),
+            Codec::Plain => self.verified(item),
+            Codec::Compressed => self.decompress(self.verified(item)?, scratch),
             Codec::Removed | Codec::Packed => None,
         }
     }
@@ -241,15 +253,20 @@ impl<'a> Entry<'a> {
         (*sum == checksum(self.head_hash, item.rows.start, bytes)).then_some(bytes)
     }
 
-    fn decompress(&self, mut stored: &[u8]) -> Option<Bytes> {
+    fn decompress<'b>(&self, mut stored: &[u8], scratch: &'b mut Vec<u8>) -> Option<&'b [u8]> {
         let change = self.head.items.iter().find(|item| item.codec == Codec::Plain && item.rows.start >= FIRST_CHANGE);
         let dictionary: &[u8] = match change {
             Some(change) => self.verified(change)?,
             None => &[],
         };
 
-        let size = take_number(&mut stored)?;
-        lz4_flex::block::decompress_with_dict(stored, size, dictionary).ok().map(Bytes::from)
+        let size: usize = take_number(&mut stored)?;
+
+        // With room to spare, the decoder copies in fixed sizes up to the end.
+        const SPARE_BYTES: usize = 64;
+        scratch.resize(scratch.len().max(size.checked_add(SPARE_BYTES)?), 0);
+        let written = lz4_flex::block::decompress_into_with_dict(stored, scratch, dictionary).ok()?;
+        (written == size).then(|| &scratch[..size])
     }
 }
 

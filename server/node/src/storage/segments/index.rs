@@ -13,6 +13,7 @@
 //! 0..2 in B    2..3 in A    3..4 in B
 //! ```
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,11 +23,14 @@ use knot_engine::storage::{Query, Table};
 
 use super::entry::{Head, RowSpan};
 use super::frame::to_u32;
-use super::rows::{FIRST_CHANGE, Group, RECORD, block_of, overlap, position_of};
+use super::rows::{FIRST_CHANGE, Group, RECORD, VALUE, block_of, overlap, position_of};
 use super::segment::Segment;
-use super::sorted::SortedMap;
+use super::sorted::{SortKey, SortedMap};
 use crate::marks::sometimes;
 use crate::storage::store::Place;
+
+/// The cache misses of this many searches overlap.
+const SEARCHES_AT_ONCE: usize = 32;
 
 /// Where an entry is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,7 +64,7 @@ impl Run {
 }
 
 /// A document's row. The place is in big-endian words, which compare like its bytes but without a call to `memcmp`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RowKey {
     place: [u32; 6],
     row: u32,
@@ -77,6 +81,32 @@ impl RowKey {
         stored.run(Group::Document(place), self.row)
     }
 }
+
+impl Ord for RowKey {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        // One comparison without a branch nearly always decides.
+        let start = |key: &Self| key.place[..4].iter().fold(0, |start, word| (start << 32) | u128::from(*word));
+        start(self).cmp(&start(other)).then_with(|| (self.place, self.row).cmp(&(other.place, other.row)))
+    }
+}
+
+impl PartialOrd for RowKey {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl SortKey for RowKey {
+    /// The hash of the document's name follows the two words of its scope.
+    #[inline]
+    fn hash_start(&self) -> u32 {
+        self.place[2]
+    }
+}
+
+impl SortKey for (Table, Bytes) {}
 
 /// A [`Run`] without what its key in the map says.
 #[derive(Clone, Copy, Debug)]
@@ -160,6 +190,21 @@ impl Index {
         }
     }
 
+    /// [Applies](Index::apply) entries of one segment, each with its offset.
+    pub(super) fn apply_all(&mut self, heads: &[(u32, Head)], segment: u32) {
+        for heads in heads.chunks(SEARCHES_AT_ONCE) {
+            let places = heads.iter().filter_map(|(_, head)| match &head.group {
+                Group::Document(place) => Some(RowKey::new(place, VALUE)),
+                Group::Single(..) => None,
+            });
+            self.documents.prefetch(places);
+
+            for (offset, head) in heads {
+                self.apply(head, segment, *offset);
+            }
+        }
+    }
+
     /// Enters a copy that compaction has made. Rows that were written or removed since then are no longer in a segment
     /// that `is_input`, and stay as they are.
     pub(super) fn relocate(&mut self, head: &Head, segment: u32, offset: u32, is_input: impl Fn(u32) -> bool) {
@@ -214,6 +259,17 @@ impl Index {
             Group::Single(..) => (None, None),
         };
         document.into_iter().flatten().chain(single).take_while(move |run| run.group == *group)
+    }
+
+    /// The runs of each of these documents.
+    pub(super) fn runs_of_each(&self, places: &[Place]) -> impl Iterator<Item = impl Iterator<Item = Run>> {
+        places.chunks(SEARCHES_AT_ONCE).flat_map(|places| {
+            let starts = places.iter().map(|place| RowKey::new(place, VALUE));
+            let found = self.documents.iter_from_each(starts.clone()).zip(starts);
+            found.map(|(runs, start)| {
+                runs.take_while(move |(key, _)| key.place == start.place).map(|(key, stored)| key.run(stored))
+            })
+        })
     }
 
     /// The runs of all documents from this row on.

@@ -26,7 +26,7 @@ pub(super) const FIRST_CHANGE: u32 = 2;
 const BLOCK_ROWS: u32 = 256;
 
 /// The rows that can share an entry.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Group {
     /// The value, the record and the changes of a document.
     Document(Place),

@@ -150,8 +150,9 @@ fn assert_reads_like(store: &SegmentStore, model: &Model, random: &mut Random) {
     };
     assert!(store.look_up_value(&place(document), random.below(2) == 0) == expected);
     let places: Vec<Place> = (0..12).chain([document]).map(place).collect();
-    let lookups = store.look_up_values(&places, usize::MAX, true);
+    let lookups = look_up_values(store, &places, usize::MAX);
     assert!(lookups.into_iter().eq(places.iter().map(|place| store.look_up_value(place, true))));
+    check_scan_of_documents(store, places, random);
     let mut records = Vec::new();
     let mut visit = |key: &[u8], value: &[u8]| {
         records.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
@@ -165,6 +166,41 @@ fn assert_reads_like(store: &SegmentStore, model: &Model, random: &mut Random) {
 
 fn has_compacted(folder: &MemoryFolder) -> bool {
     folder.list().unwrap().iter().any(|name| SegmentId::from_file_name(name).is_some_and(|id| id.part > 0))
+}
+
+/// Visits values until they have `bytes_max`.
+fn look_up_values(store: &dyn Storage, places: &[Place], bytes_max: usize) -> Vec<ValueLookup> {
+    let mut lookups = Vec::new();
+    let mut bytes = 0;
+    store.visit_values(places, true, &mut |rows| {
+        if let crate::storage::ValueRows::Found { value, .. } = rows {
+            bytes += value.len();
+        }
+        lookups.push(rows.into());
+        if bytes < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    lookups
+}
+
+/// A scan of several documents returns the start of what a scan of each does, and says whether that is all.
+fn check_scan_of_documents(store: &dyn Storage, mut places: Vec<Place>, random: &mut Random) {
+    random.shuffle(&mut places);
+    let skipped_changes = u32::try_from(random.below(3)).unwrap();
+    let bytes_max = [1, 300, 5_000, usize::MAX][usize::try_from(random.below(4)).unwrap()];
+
+    let mut expected = Vec::new();
+    for (index, place) in places.iter().enumerate() {
+        let first = if index == 0 { skipped_changes } else { 0 };
+        let [start, end] = [first, u32::MAX - 2].map(|order| [&place[..], &order.to_be_bytes()].concat().into());
+        let rows = store.scan(&Query { table: Table::Changes, start, end, bytes_max: usize::MAX }).unwrap().entries;
+        // A key of another length belongs to no document.
+        expected.extend(rows.into_iter().filter(|(key, _)| key.len() == place.len() + size_of::<u32>()));
+    }
+
+    let scan = store.scan_documents(&DocumentsQuery { places, skipped_changes, bytes_max }).unwrap();
+    assert!(expected.starts_with(&scan.entries));
+    assert_eq!(scan.complete, scan.entries.len() == expected.len());
+    assert!(scan.complete || (!scan.entries.is_empty() && bytes_max < usize::MAX));
 }
 
 #[test]
@@ -506,7 +542,7 @@ fn the_values_of_neighbours_share_a_read() {
     let values_and_reads = |numbers: Vec<u64>, bytes_max| {
         let reads = folder.volume().reads;
         let places: Vec<Place> = numbers.iter().copied().map(place).collect();
-        let lookups = store.look_up_values(&places, bytes_max, true);
+        let lookups = look_up_values(&store, &places, bytes_max);
         for (number, lookup) in numbers.into_iter().zip(&lookups) {
             let [_, record, value] = document(number, 0).map(|write| write.value.unwrap());
             assert_eq!(*lookup, ValueLookup::Found { record, value });

@@ -1,54 +1,46 @@
-//! Reads the stored values of many documents with few system calls.
+//! Reads the stored values of many documents, in [stretches](super::stretches).
 //!
 //! A lookup needs two rows of each document: its value, and the *record* with its name and heads. They are usually in
-//! one *entry* of a file, and the entries of documents that were written together are close to each other. So a lookup
-//! first locates all entries, and then reads each *stretch* of neighbours at once:
-//!
-//! ```text
-//! file        [c][a][ ][d][ ][ ][ ][ ][ ][ ][ ][ ][b]     the lookup wants a, b, c and d
-//! stretches   `----------'                        `-'
-//! ```
+//! one *entry* of a file.
 //!
 //! A damaged row counts as missing here. The engine's own read or the scrub reports it.
 
-use std::cell::OnceCell;
-use std::sync::Arc;
-
-use bytes::Bytes;
-
 use knot_engine::knob;
 
-use super::entry::Entry;
 use super::health::Health;
-use super::index::{Extent, Index};
+use super::index::{Extent, Index, Run};
 use super::log::Log;
-use super::rows::{Group, RECORD, VALUE};
+use super::rows::{RECORD, VALUE};
 use super::segment::Segment;
-use crate::storage::store::{Place, ValueLookup, take_lookups};
+use super::stretches::{Stretches, read_without_blocking};
+use crate::storage::store::{Place, ValueRows, ValueVisitor};
 
 /// A lookup takes no further document once its entries have this size.
 const ENTRIES_BYTES_MAX: usize = 256 << 10;
-/// Copying this many unwanted bytes between two entries costs less than another system call.
-const GAP_BYTES_MAX: u32 = 2 << 10;
-/// A larger read takes too long for a caller that must not block, even from the page cache. Only a stretch of one entry
-/// can exceed it.
-const STRETCH_BYTES_MAX: u32 = 64 << 10;
 
-/// Implements [`Storage::look_up_values`](crate::storage::Storage::look_up_values).
-pub(super) fn look_up(log: &Log, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
+/// Implements [`Storage::visit_values`](crate::storage::Storage::visit_values).
+pub(super) fn visit(log: &Log, places: &[Place], may_block: bool, visit: ValueVisitor<'_>) {
     if log.health.check().is_err() {
-        return vec![ValueLookup::Missing; places.len()];
+        let _ = places.iter().try_for_each(|_| visit(ValueRows::Missing));
+        return;
     }
 
-    // The stretches keep their segments readable, so commits need not wait for the reads.
     let index = log.index();
     let documents = locate_first(&index, places);
-    let reader = StretchReader { stretches: stretches_of(&index, &documents), health: &log.health, may_block };
+    let entries = documents.iter().flatten().flat_map(|extents| extents.distinct()).collect();
+    let reader = ValueReader { stretches: Stretches::new(&index, entries), health: &log.health, may_block };
     drop(index);
 
-    let lookups =
-        documents.iter().map(|extents| extents.map_or(ValueLookup::Missing, |extents| reader.look_up(extents)));
-    take_lookups(lookups, bytes_max)
+    let mut scratch = Vec::new();
+    for extents in documents {
+        let rows = match extents {
+            Some(extents) => reader.read(extents, &mut scratch).unwrap_or(ValueRows::WouldBlock),
+            None => ValueRows::Missing,
+        };
+        if visit(rows).is_break() {
+            return;
+        }
+    }
 }
 
 /// The entries that hold the two rows of a document. They differ if the value was stored later.
@@ -59,9 +51,8 @@ struct ValueExtents {
 }
 
 impl ValueExtents {
-    /// Returns `None` unless the document has both rows.
-    fn locate(index: &Index, place: &Place) -> Option<Self> {
-        let mut runs = index.documents_from(*place, VALUE).take_while(|run| run.group == Group::Document(*place));
+    /// Returns `None` unless a document with these runs has both rows.
+    fn from_runs(mut runs: impl Iterator<Item = Run>) -> Option<Self> {
         let value = runs.next().filter(|run| run.rows.contains(&VALUE))?;
         if value.rows.contains(&RECORD) {
             return Some(Self { value: value.extent, record: value.extent });
@@ -80,8 +71,8 @@ impl ValueExtents {
 fn locate_first(index: &Index, places: &[Place]) -> Vec<Option<ValueExtents>> {
     let mut documents = Vec::with_capacity(places.len());
     let mut bytes = 0;
-    for place in places {
-        let extents = ValueExtents::locate(index, place);
+    for runs in index.runs_of_each(places) {
+        let extents = ValueExtents::from_runs(runs);
         documents.push(extents);
 
         bytes += extents.into_iter().flat_map(ValueExtents::distinct).map(|entry| entry.bytes as usize).sum::<usize>();
@@ -92,91 +83,37 @@ fn locate_first(index: &Index, places: &[Place]) -> Vec<Option<ValueExtents>> {
     documents
 }
 
-/// A part of a file that is read at once, when the first of its entries is needed.
-struct Stretch {
-    segment: Arc<Segment>,
-    extent: Extent,
-    /// Holds `None` if the read would block, and no bytes if it has failed.
-    bytes: OnceCell<Option<Vec<u8>>>,
-}
-
-/// Covers the entries of `documents` with stretches, in the order of the files.
-fn stretches_of(index: &Index, documents: &[Option<ValueExtents>]) -> Vec<Stretch> {
-    let mut entries: Vec<Extent> = documents.iter().flatten().flat_map(|extents| extents.distinct()).collect();
-    entries.sort_unstable_by_key(start_of);
-
-    let mut stretches: Vec<Stretch> = Vec::new();
-    for entry in entries {
-        if let Some(last) = stretches.last_mut()
-            && let Some(joined) = join(last.extent, entry)
-        {
-            last.extent = joined;
-        } else {
-            let segment = index.segment(entry.segment).clone();
-            stretches.push(Stretch { segment, extent: entry, bytes: OnceCell::new() });
-        }
-    }
-    stretches
-}
-
-/// Extends a stretch to the end of a later entry, if the limits allow that.
-fn join(stretch: Extent, entry: Extent) -> Option<Extent> {
-    if stretch.segment != entry.segment {
-        return None;
-    }
-
-    let distance = entry.offset - stretch.offset;
-    let bytes = distance + entry.bytes;
-    let is_near = distance.saturating_sub(stretch.bytes) <= GAP_BYTES_MAX;
-    (is_near && bytes <= knob!("store_stretch_bytes", STRETCH_BYTES_MAX)).then_some(Extent { bytes, ..stretch })
-}
-
-/// Orders extents by segment and offset.
-fn start_of(extent: &Extent) -> u64 {
-    (u64::from(extent.segment) << u32::BITS) | u64::from(extent.offset)
-}
-
-struct StretchReader<'a> {
-    stretches: Vec<Stretch>,
+struct ValueReader<'a> {
+    stretches: Stretches,
     health: &'a Health,
     may_block: bool,
 }
 
-impl StretchReader<'_> {
-    fn look_up(&self, extents: ValueExtents) -> ValueLookup {
-        let mut value = None;
-        let mut record = None;
-        for extent in extents.distinct() {
-            let stretch = self.stretch_with(extent);
-            let Some(bytes) = stretch.bytes.get_or_init(|| self.read(stretch)) else { return ValueLookup::WouldBlock };
+/// The rows are only on the disk, and the caller must not wait for it.
+struct WouldBlock;
 
-            let start = (extent.offset - stretch.extent.offset) as usize;
-            let bytes = bytes.get(start..start + extent.bytes as usize).unwrap_or_default();
-            let Some(entry) = Entry::parse(bytes, stretch.segment.entry_seed(extent.offset)) else { break };
+impl ValueReader<'_> {
+    /// `scratch` takes the value if that is compressed.
+    fn read<'a>(&'a self, extents: ValueExtents, scratch: &'a mut Vec<u8>) -> Result<ValueRows<'a>, WouldBlock> {
+        let entry = |extent| self.stretches.entry(extent, |segment, stretch| self.read_stretch(segment, stretch));
+        let Some(with_value) = entry(extents.value)? else { return Ok(ValueRows::Missing) };
 
-            // An entry may also hold an outdated version of the other row.
-            if extent == extents.value {
-                value = entry.value();
-            }
-            if extent == extents.record {
-                record = entry.record().map(|(_, record)| Bytes::copy_from_slice(record));
-            }
-        }
-        record.zip(value).map_or(ValueLookup::Missing, |(record, value)| ValueLookup::Found { record, value })
-    }
-
-    fn stretch_with(&self, entry: Extent) -> &Stretch {
-        let after = self.stretches.partition_point(|stretch| start_of(&stretch.extent) <= start_of(&entry));
-        &self.stretches[after - 1]
-    }
-
-    fn read(&self, Stretch { segment, extent, .. }: &Stretch) -> Option<Vec<u8>> {
-        if self.may_block {
-            Some(self.health.guard(|| segment.read(*extent)).unwrap_or_default())
-        } else if extent.bytes <= knob!("store_stretch_bytes", STRETCH_BYTES_MAX) {
-            segment.read_cached(*extent)
+        // An entry may also hold an outdated version of the other row.
+        let record = if extents.record == extents.value {
+            with_value.record().map(|(_, record)| record)
         } else {
-            None
+            entry(extents.record)?.and_then(|entry| Some(entry.record()?.1))
+        };
+        let rows = record.zip(with_value.value(scratch));
+        Ok(rows.map_or(ValueRows::Missing, |(record, value)| ValueRows::Found { record, value }))
+    }
+
+    /// Returns no bytes if the read has failed.
+    fn read_stretch(&self, segment: &Segment, stretch: Extent) -> Result<Vec<u8>, WouldBlock> {
+        if self.may_block {
+            Ok(self.health.guard(|| segment.read(stretch)).unwrap_or_default())
+        } else {
+            read_without_blocking(segment, stretch).ok_or(WouldBlock)
         }
     }
 }

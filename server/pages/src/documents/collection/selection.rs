@@ -48,7 +48,8 @@ impl Selection {
         request: PageRequest<'_>,
     ) -> Result<DocumentPage<Box<RawValue>>, ApiError> {
         let uri = self.api_url(request).parse().map_err(|_| RequestError::UriTooLong)?;
-        let response = list::list(State(api.clone()), Extension(access.clone()), uri).await?;
+        let response =
+            list::list(State(api.clone()), Extension(access.clone()), uri, axum::http::HeaderMap::new()).await?;
         let body = response.into_body().collect().await.map_err(|_| ReadError::Unreadable)?;
         Ok(serde_json::from_slice(&body.to_bytes()).map_err(|_| ReadError::Unreadable)?)
     }

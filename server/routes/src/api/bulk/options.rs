@@ -5,8 +5,8 @@ use std::time::Duration;
 use axum::http::{HeaderMap, header};
 use knot_api::bulk::{BulkMode, BulkQuery, DecimalSeparator};
 use knot_api::documents::EditQuery;
-use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditRequest, EtagMatch, Precondition};
+use knot_engine::documents::{Creations, DocumentId, Edit, Scope};
+use knot_engine::{EditRequest, EtagMatch, Precondition, PutAll};
 use knot_formats::import::{Decimal, Entry, Format, Options, Problem};
 
 use crate::api::documents::durability;
@@ -69,6 +69,16 @@ impl Target {
     /// Whether a record replaces its document.
     pub(super) fn replaces(&self) -> bool {
         self.mode != BulkMode::Merge
+    }
+
+    /// The edits that write these documents, if a record [replaces](Target::replaces) its document.
+    pub(super) fn puts(&self, creations: Creations) -> PutAll {
+        PutAll {
+            creations,
+            only_creates: self.mode == BulkMode::Create,
+            replicas: self.replicas,
+            timeout: self.timeout,
+        }
     }
 
     /// Turns a record into an edit.

@@ -3,29 +3,37 @@
 //! A creation with an array ends with an empty [note]: two operations that set and delete the field with the empty
 //! name. It selects the current rules for merging arrays, instead of those of release 0.1.0.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use serde_json::{Map, Value};
+use knot_json::{Children, Flat, Item};
 
-use super::columns::{EncodedColumns, OpTable};
-use super::{AUTHOR, Operations, START_OP};
+use super::columns::{EncodedColumns, OpTable, prefixed, signed, unsigned};
+use super::{AUTHOR, Operations, SEQ, START_OP, append_chunk};
 use crate::documents::automerge::format::note;
+use crate::documents::automerge::format::op::Author;
 use crate::documents::automerge::format::rows::{Literal, Reference, RowAction, RowKey};
 use crate::documents::{CHANGE_OPS_MAX, EditRefused};
+use crate::identity::ChangeHash;
+use crate::time::Wall;
 
-/// A capacity hint.
-const ROWS: usize = 16;
+/// Completes first changes that have one time and message.
+#[derive(Debug)]
+pub(crate) struct FirstEnvelope {
+    /// The fields between the actor and the columns.
+    after_actor: Vec<u8>,
+}
 
 impl Operations {
     /// The operations name their author only by an index, so it can be chosen later.
-    pub(crate) fn from_creation(fields: &Map<String, Value>) -> Result<Self, EditRefused> {
-        let mut walk = CreationWalk { table: OpTable::with_capacity(ROWS), unfilled: VecDeque::new(), has_list: false };
-        walk.fill_map(None, fields)?;
+    pub(crate) fn from_creation(value: &Flat) -> Result<Self, EditRefused> {
+        let table = OpTable::with_capacity(value.nodes() + note::OPS);
+        let mut walk = CreationWalk { value, table, unfilled: VecDeque::new(), has_list: false };
+        walk.fill_map(None, value.root())?;
         while let Some((made, container)) = walk.unfilled.pop_front() {
-            match container {
-                Value::Object(fields) => walk.fill_map(Some(made), fields)?,
-                Value::Array(elements) => walk.fill_list(made, elements)?,
-                Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+            if let Item::Object(fields) = container {
+                walk.fill_map(Some(made), fields)?;
+            } else if let Item::Array(elements) = container {
+                walk.fill_list(made, elements)?;
             }
         }
 
@@ -43,56 +51,83 @@ impl Operations {
         }
         Ok(Self { count, columns: EncodedColumns::from_table(&walk.table), ..Self::default() })
     }
+
+    /// Appends the last part of the change, for [`FirstEnvelope::append`].
+    pub(crate) fn write_columns(&self, out: &mut Vec<u8>) {
+        self.columns.write(out);
+    }
+}
+
+impl FirstEnvelope {
+    pub(crate) fn new(wall: Wall, message: &str) -> Self {
+        const OTHER_ACTORS: u64 = 0;
+
+        let mut after_actor = Vec::new();
+        unsigned(&mut after_actor, SEQ);
+        unsigned(&mut after_actor, START_OP);
+        signed(&mut after_actor, wall.0);
+        prefixed(&mut after_actor, message.as_bytes());
+        unsigned(&mut after_actor, OTHER_ACTORS);
+        Self { after_actor }
+    }
+
+    /// Appends a whole change, and returns its hash.
+    pub(crate) fn append(&self, out: &mut Vec<u8>, genesis: &ChangeHash, actor: &Author, columns: &[u8]) -> ChangeHash {
+        const DEPS: u8 = 1;
+        const ACTOR_LENGTH: u8 = 24;
+
+        append_chunk(out, &[&[DEPS], &genesis.0, &[ACTOR_LENGTH], actor, &self.after_actor, columns])
+    }
 }
 
 /// A breadth-first walk over a JSON value that emits one operation for each field and element.
 struct CreationWalk<'a> {
+    value: &'a Flat,
     table: OpTable<'a>,
     /// The objects and arrays that have their own operation, but none for their contents yet.
-    unfilled: VecDeque<(Reference, &'a Value)>,
+    unfilled: VecDeque<(Reference, Item<&'a str>)>,
     has_list: bool,
 }
 
 impl<'a> CreationWalk<'a> {
-    fn fill_map(&mut self, container: Option<Reference>, fields: &'a Map<String, Value>) -> Result<(), EditRefused> {
-        let push = |(key, value): (&'a String, _)| self.push(container, RowKey::Field(key), value).map(drop);
-        if fields.keys().is_sorted() {
-            return fields.iter().try_for_each(push);
+    fn fill_map(&mut self, container: Option<Reference>, fields: Children) -> Result<(), EditRefused> {
+        for (name, field) in self.value.children(fields) {
+            self.push(container, RowKey::Field(name), field)?;
         }
-        // Another crate has enabled serde_json's `preserve_order`.
-        fields.iter().collect::<BTreeMap<_, _>>().into_iter().try_for_each(push)
+        Ok(())
     }
 
-    fn fill_list(&mut self, container: Reference, elements: &'a [Value]) -> Result<(), EditRefused> {
+    fn fill_list(&mut self, container: Reference, elements: Children) -> Result<(), EditRefused> {
         self.has_list = true;
+
         let mut previous = None;
-        for element in elements {
+        for (_, element) in self.value.children(elements) {
             previous = Some(self.push(Some(container), RowKey::After(previous), element)?);
         }
         Ok(())
     }
 
+    #[inline]
     fn push(
         &mut self,
         container: Option<Reference>,
         key: RowKey<'a>,
-        value: &'a Value,
+        item: Item<&'a str>,
     ) -> Result<Reference, EditRefused> {
         let id = self.next()?;
-        let literal = match value {
-            Value::Object(_) => Literal::Map,
-            Value::Array(_) => Literal::List,
-            Value::Null => Literal::Null,
-            Value::Bool(yes) => Literal::Bool(*yes),
-            Value::Number(number) => (number.as_i64().map(Literal::Integer))
-                .or_else(|| number.as_u64().map(Literal::Unsigned))
-                .or_else(|| number.as_f64().filter(|float| float.is_finite()).map(Literal::Float))
-                .ok_or_else(|| EditRefused::Number(String::new()))?,
-            Value::String(text) => Literal::Text(text),
+        let literal = match item {
+            Item::Object(_) => Literal::Map,
+            Item::Array(_) => Literal::List,
+            Item::Null => Literal::Null,
+            Item::Bool(yes) => Literal::Bool(yes),
+            Item::Integer(number) => Literal::Integer(number),
+            Item::Unsigned(number) => Literal::Unsigned(number),
+            Item::Float(number) => Literal::Float(number),
+            Item::Text(text) => Literal::Text(text),
         };
 
-        if matches!(literal, Literal::Map | Literal::List) {
-            self.unfilled.push_back((id, value));
+        if literal.is_container() {
+            self.unfilled.push_back((id, item));
         }
         self.table.push(container, key, RowAction::Set(literal));
         Ok(id)

@@ -15,6 +15,7 @@ mod apply;
 mod audit;
 mod credentials;
 mod feed;
+mod imports;
 mod keys;
 mod leaf_logins;
 mod logins;
@@ -228,6 +229,7 @@ async fn run_step(client: Client, followed: Followed, operator: Operator, id: us
         _ if step.collection == RIGHTS => Box::pin(revocations::act(&client, &step)).await,
         _ if step.concerns_logins() => Box::pin(logins::act(&client, &step)).await,
         verb if verb.changes_rights() => rights::change(&client, &step).await,
+        Verb::Create if step.import > 0 => imports::send(&client, id, &step).await,
         verb if verb.is_write() => writes::write(&client, id, step).await,
         _ => operator.act(&client, step).await,
     }

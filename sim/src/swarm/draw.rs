@@ -17,6 +17,7 @@ mod credentials;
 mod distance;
 mod documents;
 mod faults;
+mod imports;
 mod incidents;
 mod keys;
 mod large;
@@ -169,6 +170,7 @@ fn mixed(seed: u64) -> Swarm {
     completeness::add(&mut swarm);
     newcomers::add(&mut swarm);
     large::add(&mut swarm);
+    imports::add(&mut swarm);
     credentials::add(&mut swarm);
     keys::add(&mut swarm);
     if Draw::new(seed, "swarm has access").chance(120) {

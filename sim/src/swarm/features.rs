@@ -63,6 +63,7 @@ fn request_features(swarm: &Swarm, step: &Step) -> impl Iterator<Item = &'static
         ("base", step.based),
         ("ttl", step.ttl_s.is_some() && step.collection != LEASES),
         ("large", step.bytes > 0),
+        ("import", step.import > 0),
         ("condition", step.conditional),
         ("user", step.by != Credential::Admin),
         ("zone", step.zone.is_some()),

@@ -521,6 +521,11 @@ impl History {
 }
 
 impl Write {
+    /// A blind write without a causal token, which has no reply yet.
+    pub(crate) const fn new(id: usize, step: Step, sent: Instant) -> Self {
+        Self { id, step, sent, token_of: None, seen: BTreeSet::new(), body: None, reply: None, witnesses: Vec::new() }
+    }
+
     /// The reply, if it reports success.
     pub(crate) fn acknowledged(&self) -> Option<&Reply> {
         self.reply.as_ref().filter(|reply| (200..300).contains(&reply.status))

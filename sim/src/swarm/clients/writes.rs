@@ -59,17 +59,8 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) {
 
     let index = {
         let writes = &mut client.history.lock().writes;
-        let sent = client.now();
-        writes.push(Write {
-            id,
-            step: step.clone(),
-            sent,
-            token_of: token.map(|token| token.write),
-            seen,
-            body,
-            reply: None,
-            witnesses: Vec::new(),
-        });
+        let token_of = token.map(|token| token.write);
+        writes.push(Write { token_of, seen, body, ..Write::new(id, step.clone(), client.now()) });
         writes.len() - 1
     };
 
@@ -143,19 +134,14 @@ fn retry_put(step: &Step, first: &Write) -> Option<Prepared> {
 /// The request of a blind write. Returns `None` if the write needs a read first.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest need a read, or are no writes")]
 pub(super) fn blind_request(step: &Step) -> Option<Request> {
-    let mut field = json!({ marks::field(step.mark): true });
-    if step.bytes > 0 {
-        field[large::field(step.mark)] = large::value(step.mark, step.bytes);
-    }
-
     Some(match step.action {
-        Verb::Set => patch(step, MERGE_PATCH, &field),
+        Verb::Set => patch(step, MERGE_PATCH, &marked_object(step)),
         // The patch is empty, because only the time to live in its query string matters.
         Verb::Extend => patch(step, MERGE_PATCH, &json!({})),
         Verb::Bulk => {
             let path =
                 format!("{}?mode=merge&{}", collection_path(step.zone.as_deref(), &step.collection), query(step));
-            Request::json("POST", &path, &json!({ "key": step.key, "value": field }))
+            Request::json("POST", &path, &json!({ "key": step.key, "value": marked_object(step) }))
         }
         Verb::Increment | Verb::Count => {
             let (pointer, by) = marks::increment(step.mark);
@@ -164,18 +150,32 @@ pub(super) fn blind_request(step: &Step) -> Option<Request> {
         Verb::Append => {
             patch(step, JSON_PATCH, &json!([{ "op": "add", "path": format!("/{LIST}/-"), "value": step.mark }]))
         }
-        Verb::Create => {
-            // Concurrently created arrays merge if they start equal, and conflict otherwise. This covers both.
-            let board = match step.mark % 4 {
-                0 => json!({ LIST: [step.mark] }),
-                _ => json!({ LIST: [], marks::field(step.mark): true }),
-            };
-            let value = if step.collection == BOARDS { board } else { field };
-            Request::json("PUT", &url(step), &value).with("if-none-match", "*")
-        }
+        Verb::Create => Request::json("PUT", &url(step), &created_value(step)).with("if-none-match", "*"),
         Verb::Renew => Request::json("PUT", &url(step), &json!({ marks::HELD: true })),
         _ => return None,
     })
+}
+
+/// An object with the step's mark, and with its large value if it has one.
+fn marked_object(step: &Step) -> Value {
+    let mut object = json!({ marks::field(step.mark): true });
+    if step.bytes > 0 {
+        object[large::field(step.mark)] = large::value(step.mark, step.bytes);
+    }
+    object
+}
+
+/// The document that a step `create` sends.
+pub(super) fn created_value(step: &Step) -> Value {
+    if step.collection != BOARDS {
+        return marked_object(step);
+    }
+
+    // Concurrently created arrays merge if they start equal, and conflict otherwise. This covers both.
+    match step.mark % 4 {
+        0 => json!({ LIST: [step.mark] }),
+        _ => json!({ LIST: [], marks::field(step.mark): true }),
+    }
 }
 
 /// The write that edits the document as the client has read it. Returns `None` if its array is missing or too short.
@@ -245,7 +245,7 @@ pub(super) fn url(step: &Step) -> String {
 ///
 /// `Extend` and `Count` write documents that expire, and create them again if they have. `Count` acts as a rate limit,
 /// so its time to live applies only to a new document.
-fn query(step: &Step) -> String {
+pub(super) fn query(step: &Step) -> String {
     let ttl = if step.action == Verb::Count { "initial_ttl" } else { "ttl" };
     let parameters = [
         (step.w > 0).then(|| format!("w={}&timeout={REPLICAS_TIMEOUT_MS}", step.w)),
@@ -282,7 +282,11 @@ fn parse_reply(step: &Step, answer: &Answer, at: Instant) -> Option<Reply> {
 fn parse_bulk_reply(step: &Step, body: &str, at: Instant) -> Option<Reply> {
     let lines: Vec<Value> = body.lines().filter_map(|line| line.parse().ok()).collect();
     let [record, summary] = &lines[..] else { return None };
+    reply_to_record(step, record, summary, at)
+}
 
+/// Combines the answer to one record of a bulk write with the summary.
+pub(super) fn reply_to_record(step: &Step, record: &Value, summary: &Value, at: Instant) -> Option<Reply> {
     let status = record["status"].as_u64()?.try_into().ok()?;
     Some(Reply {
         at,

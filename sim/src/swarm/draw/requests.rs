@@ -162,6 +162,13 @@ impl<'a> Requests<'a> {
         }
     }
 
+    /// Adds a write with the next mark of its document, and draws no options for it.
+    pub(super) fn add_marked(&mut self, step: Step) {
+        let last_mark = self.marks.entry(step.target()).or_default();
+        *last_mark += 1;
+        self.steps.push(Step { mark: *last_mark, ..step });
+    }
+
     /// Adds a step without options.
     pub(super) fn add_plain(&mut self, step: Step) {
         self.steps.push(step);

@@ -49,6 +49,9 @@ pub(crate) struct Step {
     /// The edit also writes a [large value](crate::swarm::history::large) of this size.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) bytes: usize,
+    /// Steps `create` with the same number above 0 are the lines of one bulk write. It has the options of the first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) import: u32,
     /// The operator applies the new keys with a restart instead of a reload.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) restart: bool,

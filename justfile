@@ -96,7 +96,7 @@ bench-merges *args: build-merges
 # Run all sections, and write their results and chart into docs/reference/benchmarks.md
 bench-page *args: build-merges
     just bench --merges "{{target}}/release/knot-bench-merges" --page docs/reference/benchmarks.md \
-        writes zones updates contended large merges --no-gateway --seconds 1 --documents 300000 --large-repetitions 3 \
+        writes zones updates contended large imports merges --no-gateway \
         --only uncached/put-field --only 100kB/uncached/put-element --only 10kB/cached/merge --only ycsb {{args}}
 
 [private]

@@ -99,14 +99,15 @@ pub(crate) async fn watch(connection: Connection, next: Document) -> io::Result<
 }
 
 /// Writes transactions over two connections, so that etcd never waits for the client to encode one.
-pub(crate) async fn import(system: System, member: &Member, collection: Collection, documents: u64) -> io::Result<()> {
+pub(crate) async fn import(system: System, member: &Member, documents: &[Document]) -> io::Result<()> {
+    let batch_len = usize::try_from(BATCH_DOCUMENTS).map_err(io::Error::other)?;
     let every_second_batch = async |first| {
         let mut client = Client::open(system, member).await?;
-        for batch in batches(documents).skip(first).step_by(2) {
+        for batch in documents.chunks(batch_len).skip(first).step_by(2) {
             if let Client::EtcdGrpc { channel, .. } = &mut client {
-                channel.put_all(collection, batch).await?;
+                channel.put_all(batch).await?;
             } else {
-                put_all(client.http()?, collection, batch).await?;
+                put_all(client.http()?, batch).await?;
             }
         }
         io::Result::Ok(())
@@ -147,9 +148,9 @@ pub(crate) fn key(document: Document) -> String {
 }
 
 /// Writes the documents with these `numbers` in one transaction.
-async fn put_all(connection: &mut Connection, collection: Collection, numbers: Range<u64>) -> io::Result<()> {
-    let documents = numbers.map(|number| collection.document(number));
-    let puts = documents.map(|document| format!(r#"{{"requestPut":{}}}"#, pair(&document.name(), &document.json())));
+async fn put_all(connection: &mut Connection, documents: &[Document]) -> io::Result<()> {
+    let puts =
+        documents.iter().map(|document| format!(r#"{{"requestPut":{}}}"#, pair(&document.name(), &document.json())));
     let request = format!(r#"{{"success":[{}]}}"#, puts.collect::<Vec<_>>().join(","));
     connection.ask("POST", "/v3/kv/txn", &request).await?.expect_status(200).map(drop)
 }

@@ -11,7 +11,7 @@ use h2::client::SendRequest;
 use http::{HeaderMap, Request};
 use tokio::net::TcpStream;
 
-use crate::documents::{Collection, Tally};
+use crate::documents::{Collection, Document, Tally};
 use crate::etcd::batches;
 use crate::http::{BUFFER_BYTES_MAX, TIMEOUT};
 
@@ -119,13 +119,9 @@ impl Channel {
     }
 
     /// Writes the documents with these `numbers` in one transaction.
-    pub(crate) async fn put_all(
-        &mut self,
-        collection: Collection,
-        numbers: impl Iterator<Item = u64>,
-    ) -> io::Result<()> {
+    pub(crate) async fn put_all(&mut self, documents: &[Document]) -> io::Result<()> {
         let mut request = Vec::new();
-        for document in numbers.map(|number| collection.document(number)) {
+        for document in documents {
             let mut operation = Vec::new();
             push_field(&mut operation, OPERATION_PUT, &put_request(&document.name(), document.json()));
             push_field(&mut request, TXN_SUCCESS, &operation);

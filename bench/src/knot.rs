@@ -147,10 +147,13 @@ pub(crate) async fn watch(connection: Connection, next: Document) -> io::Result<
     Ok(stream)
 }
 
+pub(crate) async fn set_schema(connection: &mut Connection, collection: Collection, schema: &str) -> io::Result<()> {
+    connection.json("PUT", &format!("/api/collections/{}/schema", collection.name()), schema).await.map(drop)
+}
+
 /// Writes the file that [`import`] reads.
-pub(crate) fn write_input(collection: Collection, documents: u64, out: &mut impl Write) -> io::Result<()> {
-    for number in 0..documents {
-        let document = collection.document(number);
+pub(crate) fn write_input(documents: &[Document], out: &mut impl Write) -> io::Result<()> {
+    for document in documents {
         writeln!(out, r#"{{"key":"{}","value":{}}}"#, document.key(), document.json())?;
     }
     Ok(())

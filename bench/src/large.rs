@@ -1,21 +1,21 @@
 //! The section `large`: one server imports many documents, serves them and restarts, and a second one joins it.
 
 use std::cell::Cell;
-use std::io::{self, BufWriter, Write as _};
+use std::io;
 use std::time::{Duration, Instant};
 
 use knot_measure::number;
 use rustix::process::Signal;
-use tempfile::NamedTempFile;
 
 use crate::cluster::{Cluster, in_turn};
+use crate::disk;
 use crate::documents::{Collection, SMALL_DOCUMENTS};
+use crate::input::{Input, Order, Version};
 use crate::load::{self, CONNECTIONS, Costs, Work};
 use crate::options::Options;
 use crate::report::{Table, Unit, float, percentile_ms};
 use crate::scan::Scan;
 use crate::system::{Client, System};
-use crate::{disk, etcd, knot};
 
 /// The indexes of the two servers.
 const IMPORTER: usize = 0;
@@ -71,31 +71,17 @@ struct LargeStore {
 struct Benchmark<'a> {
     options: &'a Options,
     table: Table,
-    /// The large collection as JSON Lines.
-    input: NamedTempFile,
+    input: Input,
 }
 
 pub(crate) async fn run(options: &Options) -> io::Result<Table> {
     let table = Table::new(format!("{} documents", number(float(options.documents))), options.verbose);
-    let input = write_input_file(options)?;
+    let input = Input::write(&options.dir, options.documents, Order::Sorted, Version::First)?;
     let mut benchmark = Benchmark { options, table, input };
     for round in 0..options.large_repetitions {
         benchmark.run_round(round).await?;
     }
     Ok(benchmark.table)
-}
-
-fn write_input_file(options: &Options) -> io::Result<NamedTempFile> {
-    let input = tempfile::Builder::new().prefix("knot-bench-").suffix(".jsonl").tempfile_in(&options.dir)?;
-    {
-        let mut out = BufWriter::new(input.as_file());
-        knot::write_input(Collection::Large, options.documents, &mut out)?;
-        out.flush()?;
-    }
-
-    // Otherwise the kernel would write the file back during the import.
-    input.as_file().sync_all()?;
-    Ok(input)
 }
 
 impl Benchmark<'_> {
@@ -151,11 +137,7 @@ impl Benchmark<'_> {
         let start = Instant::now();
         let finished = Cell::new(false);
         let import = async {
-            if system.is_etcd() {
-                etcd::import(system, member, Collection::Large, documents).await?;
-            } else {
-                knot::import(&cluster.program, member, Collection::Large, self.input.path()).await?;
-            }
+            self.input.import(cluster).await?;
             finished.set(true);
             io::Result::Ok(start.elapsed())
         };
@@ -170,7 +152,7 @@ impl Benchmark<'_> {
 
         cluster.wait_until_idle().await?;
         let on_disk = float(disk::allocated_bytes(&member.data_dir())?);
-        let json = float(self.input.as_file().metadata()?.len());
+        let json = float(self.input.bytes()?);
         self.table.record(system, "Disk, as a multiple of the JSON", on_disk / json, Unit::Times);
         self.record_memory(cluster, IMPORTER, "Memory after the import")?;
         self.check(cluster).await

@@ -1,8 +1,8 @@
 //! Starts knot, etcd and Redis side by side on loopback, gives all the same work, and prints Markdown tables.
 //!
-//! `docs/reference/benchmarks.md` explains the method and the rows. The sections `writes`, `updates`, `contended` and
-//! `large` drive a `cluster` of each `system`, and check every response: a wrong result fails the run. The section
-//! `merges` compares libraries. `page` writes the tables and their `chart` into the documentation.
+//! `docs/reference/benchmarks.md` explains the method and the rows. The sections `writes`, `updates`, `contended`,
+//! `large` and `imports` drive a `cluster` of each `system`, and check every response: a wrong result fails the run.
+//! The section `merges` compares libraries. `page` writes the tables and their `chart` into the documentation.
 //!
 //! All clients share one thread, because they compete with the servers for the processors. Servers and folders are
 //! removed when their owners are dropped, so an error, a panic and a signal all clean up in the same way.
@@ -17,6 +17,8 @@ mod documents;
 mod etcd;
 mod grpc;
 pub mod http;
+mod imports;
+mod input;
 mod knot;
 mod large;
 mod load;
@@ -57,6 +59,7 @@ pub async fn run(options: &Options) -> io::Result<()> {
             Section::Updates => updates::run(options).await?,
             Section::Contended => contended::run(options).await?,
             Section::Large => large::run(options).await?,
+            Section::Imports => imports::run(options).await?,
             Section::Merges => merges::run(options).await?,
         };
         write!(io::stdout(), "\n{table}")?;

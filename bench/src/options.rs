@@ -21,6 +21,7 @@ Sections [default: all]:
   updates    Updates of existing documents on three servers, and YCSB
   contended  Writers on all three servers, conflicts, concurrent appends and a hot counter
   large      Import, reads, memory, disk, restarts, catch-up and edits of a large store
+  imports    Imports with shuffled keys, into three servers, with a schema, and of existing documents
   merges     The engine beside the Automerge library and Loro; runs only with --merges
 
 Cases of the section `updates`:
@@ -38,12 +39,12 @@ Options:
   --no-redis                Leave out Redis
   --only <PARTS>            Run only the cases with all these parts, such as 10kB/uncached; may be repeated
   --group <NAME>            Run only this group of `contended`: 10kB, 100kB, append or counter; may be repeated
-  --documents <N>           Documents in the large store [default: 1000000]
+  --documents <N>           Documents in `large` and `imports` [default: 1000000]
   --uncached-bytes <N>      Total size of the documents of a case that is not cached [default: 20000000]
   --update-connections <N>  Connections in `updates`; a cached case uses at most 8 [default: 16]
   --seconds <S>             Duration of each load; `updates` takes half of it [default: 2]
   --repetitions <N>         Repetitions of each load [default: 3]
-  --large-repetitions <N>   Repetitions of the whole section `large` [default: 1]
+  --large-repetitions <N>   Repetitions of the whole sections `large` and `imports` [default: 1]
   --dir <FOLDER>            Where the servers keep their data; must be on a disk [default: the temporary folder]
   --page <FILE>             Also write the results into this Markdown page, and their chart beside it
   --verbose                 Print the figure of every repetition to stderr
@@ -62,6 +63,7 @@ pub(crate) enum Section {
     Updates,
     Contended,
     Large,
+    Imports,
     Merges,
 }
 
@@ -121,6 +123,7 @@ impl Options {
                 ("updates", None) => options.sections.push(Section::Updates),
                 ("contended", None) => options.sections.push(Section::Contended),
                 ("large", None) => options.sections.push(Section::Large),
+                ("imports", None) => options.sections.push(Section::Imports),
                 ("merges", None) => options.sections.push(Section::Merges),
                 ("--no-etcd", None) => binaries.etcd = None,
                 ("--no-gateway", None) => binaries.has_gateway = false,
@@ -163,7 +166,14 @@ impl Options {
         }
 
         if self.sections.is_empty() {
-            self.sections = vec![Section::Writes, Section::Zones, Section::Updates, Section::Contended, Section::Large];
+            self.sections = vec![
+                Section::Writes,
+                Section::Zones,
+                Section::Updates,
+                Section::Contended,
+                Section::Large,
+                Section::Imports,
+            ];
             if self.merges.is_some() {
                 self.sections.push(Section::Merges);
             }
@@ -252,7 +262,7 @@ mod tests {
         let options = parse("").unwrap();
         assert_eq!(
             options.sections,
-            [Section::Writes, Section::Zones, Section::Updates, Section::Contended, Section::Large]
+            [Section::Writes, Section::Zones, Section::Updates, Section::Contended, Section::Large, Section::Imports]
         );
         assert_eq!((options.programs.len(), options.documents), (4, 1_000_000));
     }

@@ -84,6 +84,12 @@ fn writes_zones_and_the_large_store_are_measured() {
 }
 
 #[test]
+fn imports_are_measured() {
+    let tables = measure("imports --documents 1100");
+    assert_eq!(tables.matches("processor time per document").count(), 5, "{tables}");
+}
+
+#[test]
 fn contended_documents_are_measured() {
     let tables = measure("--group 10kB --group append --group counter");
     assert_eq!(tables.matches("processor time per edit").count(), 8, "{tables}");

@@ -141,6 +141,33 @@ fn a_request_for_a_document_that_is_not_durable_yet_follows_its_creation() {
 }
 
 #[test]
+fn a_read_waits_for_a_creation_that_is_not_durable_yet() {
+    let mut node: Node = keeping(Disk::new());
+    submit(&mut node, prepare(&[("a", json!({"n": 1}))]), false, &EditOptions::default());
+    assert_eq!(node.read(&named("a")), Ok(json!({"n": 1})));
+}
+
+#[test]
+fn the_last_line_for_a_document_wins_whichever_lines_equal_its_stored_value() {
+    for numbers in (0..27).map(|code| [code % 3, code / 3 % 3, code / 9]) {
+        let mut node: Node = keeping(Disk::new());
+        node.put(&named("a"), json!({"n": 0}));
+        node.events.clear();
+        let sequence = node.engine.summary(&named("a")).unwrap().sequence;
+
+        let mut creations = prepare(&numbers.map(|number| ("a", json!({"n": number}))));
+        for index in 0..numbers.len() {
+            creations.compare(index, br#"{"n":0}"#, sequence, true);
+        }
+        submit(&mut node, creations, false, &EditOptions::default());
+
+        let changed: Vec<bool> = answers(&mut node).into_iter().map(|answer| answer.unwrap().changed).collect();
+        assert_eq!(changed, [numbers[0] != 0, numbers[1] != numbers[0], numbers[2] != numbers[1]], "{numbers:?}");
+        assert_eq!(node.read(&named("a")), Ok(json!({"n": numbers[2]})), "{numbers:?}");
+    }
+}
+
+#[test]
 fn a_full_disk_refuses_creations_and_leaves_their_names_unused() {
     let mut node: Node = keeping(Disk::new());
     node.faults.full = true;

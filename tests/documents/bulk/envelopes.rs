@@ -47,20 +47,31 @@ fn export(client: &Client, collection: &str, prefix: &str) -> BTreeMap<String, V
 
 #[test]
 fn lines_have_the_same_results_with_and_without_the_parser() {
+    compare_paths(None);
+}
+
+#[test]
+fn a_schema_applies_with_and_without_the_parser() {
+    compare_paths(Some(&json!({"properties": {"n": {"type": "number", "maximum": 100}}})));
+}
+
+fn compare_paths(schema: Option<&Value>) {
     let server = Server::start(Setup::new("one", "au"));
     let client = server.client();
-    let schema = json!({"properties": {"n": {"type": "number", "maximum": 100}}});
     for collection in ["direct", "parsed"] {
-        client.put(&format!("/api/collections/{collection}/schema"), &schema);
+        if let Some(schema) = schema {
+            client.put(&format!("/api/collections/{collection}/schema"), schema);
+        }
         client.put(&format!("/api/documents/{collection}/deleted"), &json!({})).expect(201);
         client.request("DELETE", &format!("/api/documents/{collection}/deleted"), &[], None);
     }
 
-    let large = format!(r#"{{"text":"{}"}}"#, "x".repeat(20_000));
+    let large = format!(r#"{{"text":"{}"}}"#, "x".repeat(300_000));
     let deep = format!("{}1{}", r#"{"a":"#.repeat(200), "}".repeat(200));
     let unusual = [
         ("ordinary", r#"{"z":[1,{"b":2.50}],"a":"\u00e9\n"}"#),
         ("first", r#"{"n":2}"#),
+        ("last", r#"{"n":2}"#),
         ("refused", r#"{"n":101}"#),
         ("twice", r#"{"n":1,"n":1}"#),
         ("inexact", r#"{"n":0.1234567890123456789012345}"#),
@@ -86,7 +97,7 @@ fn lines_have_the_same_results_with_and_without_the_parser() {
         }
 
         let documents = cluster::documents(&client, "parsed");
-        assert!(documents.contains_key("ordinary") && !documents.contains_key("refused"));
+        assert!(documents.contains_key("ordinary") && documents.contains_key("refused") == schema.is_none());
         assert_eq!(cluster::documents(&client, "direct"), documents);
         assert_eq!(export(&client, "direct", ""), documents);
     }

@@ -4,14 +4,16 @@
 //! change and its JSON, which [pure functions](crate::documents::creations) have prepared. The replica only checks that
 //! the name is unused, and writes the rows of all such documents into one buffer, with one completion.
 //!
-//! Three laws hold:
+//! Four laws hold:
 //!
 //! 1. The rows, the answer and the events equal those of an open document, except that a peer's value is stored too.
 //! 2. Only a name of which this node knows nothing is created here. Every other request takes the general path.
 //! 3. Whatever arrives for the document before it is durable opens it, and waits for that batch.
+//! 4. The edits of one document take effect in the order of their group, whichever path each takes.
 //!
 //! A single edit or push is the case of one document.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -86,12 +88,20 @@ impl<D: Document> Replica<D> {
         let mut answers = Vec::with_capacity(all.len());
         let mut unchanged = Vec::new();
         let mut left = Vec::new();
+        let mut keys_left = BTreeSet::new();
         for (index, (creation, key)) in all.iter().zip(self.keys_of(creations.ids())).enumerate() {
             let Creation { id, nodes, .. } = creation;
+            // The ordinary edits are queued afterwards, and a later PUT of the same document must not overtake them.
+            if keys_left.contains(&key) {
+                left.push(index);
+                continue;
+            }
             if !self.is_unused(&key, id) || *nodes > nodes_max {
-                match self.answer_if_same(&key, creation, edit) {
-                    Some(edited) => unchanged.push(edit.answer(index, id, edited)),
-                    None => left.push(index),
+                if let Some(edited) = self.answer_if_same(&key, creation, edit) {
+                    unchanged.push(edit.answer(index, id, edited));
+                } else {
+                    left.push(index);
+                    keys_left.insert(key);
                 }
                 continue;
             }

@@ -84,7 +84,8 @@ impl<D: Document> Replica<D> {
         // A document that does not exist need not be opened, unless a replay is about to create it.
         let index = self.index();
         let key = index.key(document);
-        let is_unknown = !index.contains(&key) && !index.is_hidden(&key) && self.open.get(&key).is_none();
+        let is_pending = self.open.get(&key).is_some() || self.open.is_being_created(&key);
+        let is_unknown = !index.contains(&key) && !index.is_hidden(&key) && !is_pending;
         let awaits_replay = || self.recovery.unplaced.delays_requests(document);
         if is_unknown && !awaits_replay() {
             return self.store.outbox.event(Event::Read(id, Err(ReadError::NotFound)));

@@ -5,8 +5,8 @@
 //! documents and system records have none either.
 //!
 //! After `keep_values`, a document gets a stored value in three ways: [`creations`](super::creations) or `value_with`
-//! supplies it for the batch of a change, or `store_value` adds it later. A peer's change that may need a correction only removes the stored value, so the
-//! next read goes through the engine.
+//! supplies it for the batch of a change, or `store_value` adds it later. A peer's change that may need a correction
+//! only removes the stored value, so the next read goes through the engine.
 
 use bytes::Bytes;
 

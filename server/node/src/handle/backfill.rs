@@ -152,7 +152,7 @@ impl<'a> Backfill<'a> {
             return false;
         }
 
-        // A creation lacks its value only if that is large, so the scan leaves it alone unless it is settled.
+        // Few creations lack their value, such as large ones and those of leaves. The first read stores it.
         let is_due = summary.changes > 1 || self.is_settled(summary.sequence);
         is_due && self.values.lacks(&summary.id)
     }

@@ -265,8 +265,12 @@ impl Batch {
         name_at(&self.names, &self.ends, index)
     }
 
-    /// Appends the line of the next name.
+    /// Appends the line of the next name, unless its document is large. A slow client would keep one in each batch.
     fn append(&mut self, json: &[u8]) -> ControlFlow<()> {
+        if json.len() > BATCH_BYTES {
+            return ControlFlow::Break(());
+        }
+
         self.format.append(&mut self.text, name_at(&self.names, &self.ends, self.lines), json);
         if self.lines == 0 {
             self.text.reserve((self.text.len() * self.ends.len() * 9 / 8).min(2 * BATCH_BYTES));

@@ -93,10 +93,10 @@ bench *args:
 bench-merges *args: build-merges
     cargo run --release -p knot-bench -- merges --merges "{{target}}/release/knot-bench-merges" {{args}}
 
-# Run all sections, and write their results and chart into docs/reference/benchmarks.md
-bench-page *args: build-merges
-    just bench --merges "{{target}}/release/knot-bench-merges" --page docs/reference/benchmarks.md \
-        writes zones updates contended large imports merges --no-gateway \
+# Run all sections but `merges`, and write their results and chart into docs/reference/benchmarks.md
+bench-page *args:
+    just bench --page docs/reference/benchmarks.md \
+        writes zones updates contended large imports --no-gateway --seconds 1 \
         --only uncached/put-field --only 100kB/uncached/put-element --only 10kB/cached/merge --only ycsb {{args}}
 
 [private]

@@ -96,7 +96,7 @@ bench-merges *args: build-merges
 # Run all sections but `merges`, and write their results and chart into docs/reference/benchmarks.md
 bench-page *args:
     just bench --page docs/reference/benchmarks.md \
-        writes zones updates contended large imports --no-gateway --seconds 1 \
+        writes zones updates contended large imports --no-gateway --seconds 1 --update-seconds 4 \
         --only uncached/put-field --only 100kB/uncached/put-element --only 10kB/cached/merge --only ycsb {{args}}
 
 [private]

@@ -157,6 +157,19 @@ impl Cluster {
         Ok(self.usage()?.into_iter().zip(before).map(|(now, before)| now.since(*before)).collect())
     }
 
+    /// The compactions that the stores of all servers have finished. `None` for a rival.
+    pub(crate) async fn compactions(&self) -> io::Result<Option<u64>> {
+        if self.system() != System::Knot {
+            return Ok(None);
+        }
+
+        let mut counts = Vec::new();
+        for server in 0..self.servers.len() {
+            counts.push(knot::compactions(self.connect(server).await?.http()?).await?);
+        }
+        Ok(counts.into_iter().sum())
+    }
+
     /// Checks that every server has exactly `count` documents in `collection`, and reads some of them.
     pub(crate) async fn check(&self, collection: Collection, count: u64) -> io::Result<()> {
         for (index, server) in self.servers.iter().enumerate() {

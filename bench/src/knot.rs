@@ -125,6 +125,13 @@ pub(crate) async fn check_conflicts(connection: &mut Connection, name: &str, poi
     Ok(())
 }
 
+/// How many compactions the server's store has finished. `None` if its release does not count them.
+pub(crate) async fn compactions(connection: &mut Connection) -> io::Result<Option<u64>> {
+    let response = connection.ask("GET", "/metrics", "").await?;
+    let metrics = String::from_utf8_lossy(response.expect_status(200)?);
+    Ok(metrics.lines().find_map(|line| line.strip_prefix("knot_store_compactions_total ")?.parse().ok()))
+}
+
 pub(crate) async fn count(connection: &mut Connection, collection: Collection) -> io::Result<u64> {
     let collections = connection.json("GET", "/api/collections?sizes=false", "").await?;
     let found = collections["data"].as_array().into_iter().flatten().find(|row| row["name"] == collection.name());

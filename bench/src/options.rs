@@ -42,7 +42,8 @@ Options:
   --documents <N>           Documents in `large` and `imports` [default: 1000000]
   --uncached-bytes <N>      Total size of the documents of a case that is not cached [default: 20000000]
   --update-connections <N>  Connections in `updates`; a cached case uses at most 8 [default: 16]
-  --seconds <S>             Duration of each load; `updates` takes half of it [default: 2]
+  --seconds <S>             Duration of each load [default: 2]
+  --update-seconds <S>      Duration of each load in `updates` [default: half of --seconds]
   --repetitions <N>         Repetitions of each load [default: 3]
   --large-repetitions <N>   Repetitions of the whole sections `large` and `imports` [default: 1]
   --dir <FOLDER>            Where the servers keep their data; must be on a disk [default: the temporary folder]
@@ -80,6 +81,7 @@ pub struct Options {
     pub(crate) update_connections: u64,
     /// The duration of each load.
     pub(crate) time: Duration,
+    pub(crate) update_time: Option<Duration>,
     pub(crate) repetitions: u64,
     pub(crate) large_repetitions: u64,
     pub(crate) dir: PathBuf,
@@ -140,6 +142,9 @@ impl Options {
                 ("--update-connections", _) => options.update_connections = number(name, value()?, CONNECTIONS)?,
                 ("--dir", _) => options.dir = value()?.into(),
                 ("--documents", _) => options.documents = number(name, value()?, SMALL_DOCUMENTS..=DOCUMENTS_MAX)?,
+                ("--update-seconds", _) => {
+                    options.update_time = Some(Duration::from_secs_f64(number(name, value()?, SECONDS)?))
+                }
                 ("--seconds", _) => options.time = Duration::from_secs_f64(number(name, value()?, SECONDS)?),
                 ("--repetitions", _) => options.repetitions = number(name, value()?, REPETITIONS)?,
                 ("--large-repetitions", _) => options.large_repetitions = number(name, value()?, REPETITIONS)?,
@@ -195,6 +200,7 @@ impl Options {
             uncached_bytes: 20_000_000,
             update_connections: 16,
             time: Duration::from_secs(2),
+            update_time: None,
             repetitions: 3,
             large_repetitions: 1,
             dir: std::env::temp_dir(),

@@ -39,6 +39,7 @@ pub(crate) enum Unit {
     Kilobytes,
     Megabytes,
     Times,
+    Count,
 }
 
 /// The rows of one section, in the order of their first figures.
@@ -167,6 +168,7 @@ impl Unit {
             Self::Kilobytes => " kB",
             Self::Megabytes => " MB",
             Self::Times => " x",
+            Self::Count => return format!("{value:.0}"),
         };
         if value.is_finite() { number(value) + suffix } else { "-".to_owned() }
     }

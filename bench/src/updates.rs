@@ -46,6 +46,8 @@ struct Figures {
     requests: Requests,
     cpu_ms: u64,
     written_bytes: u64,
+    /// Of the stores of all servers, if the system counts them.
+    compactions: Option<u64>,
     /// The latencies of another client's small writes during a load.
     small_writes: Vec<Duration>,
 }
@@ -118,6 +120,7 @@ impl Testbed {
     /// Runs one load, and adds its rate and what it has cost the servers to `figures`.
     async fn measure_costs(&mut self, options: &Options, case: Case, figures: &mut Figures) -> io::Result<()> {
         let writer = self.prepare(options, case).await?;
+        let compactions_before = self.cluster.compactions().await?;
         let before = self.cluster.usage()?;
         let (requests, took) = self.workers.run(&self.cluster, writer, Job::Load(case, load_time(options))).await?;
         self.wait_until_quiet().await?;
@@ -125,6 +128,9 @@ impl Testbed {
         for used in self.cluster.usage_since(&before)? {
             figures.cpu_ms += used.cpu_ms;
             figures.written_bytes += used.written_bytes;
+        }
+        if let Some((before, after)) = compactions_before.zip(self.cluster.compactions().await?) {
+            *figures.compactions.get_or_insert(0) += after - before;
         }
         figures.rates.push(float(requests.reads + requests.updates) / took.as_secs_f64());
         figures.requests += requests;
@@ -199,13 +205,16 @@ impl Figures {
         let cpu_micros = float(self.cpu_ms) * 1e3 / float(reads + updates);
         record(&format!("processor time per {request}"), cpu_micros, Unit::Micros);
         record("written to disk per update", float(self.written_bytes) / 1e3 / float(updates), Unit::Kilobytes);
+        if let Some(compactions) = self.compactions {
+            record("compactions of the stores", float(compactions), Unit::Count);
+        }
         for (name, percent) in [("small write meanwhile, median", 50), ("small write meanwhile, maximum", 100)] {
             record(name, percentile_ms(&mut self.small_writes.clone(), percent), Unit::Millis);
         }
     }
 }
 
-/// The duration of a load. It is half the usual time, because this section has many more loads than the others.
+/// The duration of a load. By default it is half the usual time, because this section has many more loads than others.
 fn load_time(options: &Options) -> Duration {
-    options.time / 2
+    options.update_time.unwrap_or(options.time / 2)
 }

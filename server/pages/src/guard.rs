@@ -68,7 +68,7 @@ pub(crate) async fn admit(State(guard): State<Guard>, mut request: Request, next
 
     let mut response = match (admitted, form) {
         (Ok(Some(Admitted { shell, permit })), Ok(form)) => {
-            let mut response = run(&context, permit, request, next).await;
+            let mut response = run(&context, permit, is_write, Box::pin(next.run(request))).await;
             match response.extensions_mut().remove::<PageError>() {
                 Some(PageError(error)) => shell.refuse(&error, form.fields()),
                 None => response,

@@ -12,6 +12,8 @@
 //! | `guard` | waits for causal tokens, authenticates, applies the user's limits and authorizes |
 //! | `conditions` | handles ETags, on the routes of one record, such as a user |
 //! | the handler | parses the query and the body, and calls the domain |
+//!
+//! To axum, the last four are one handler. Its own middleware would clone and box all inner layers for each request.
 
 mod audit;
 pub mod auth;
@@ -76,11 +78,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Uri};
-use axum::middleware::from_fn_with_state;
-use axum::response::Response;
-use axum::routing::MethodRouter;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{self, MethodFilter};
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use knot_domain::documents::Indexes;
 use knot_node::websocket;
@@ -95,6 +98,7 @@ use self::operation::{Needs, Operation, get};
 pub use self::reload::{Reload, Reloaded};
 use self::state::{Api, ApiState, Shared};
 pub use self::status::find_problems;
+use crate::handler::AnyHandler;
 use crate::leaf_role::LeafRole;
 
 fn operations() -> Vec<Operation> {
@@ -157,30 +161,45 @@ pub fn router(
     let mut router: Router<Shared> = Router::new();
     for path in &peer_paths {
         // This route needs no guard, because peers authenticate inside the stream.
-        router = router.route(path, axum::routing::get(cluster::stream));
+        router = router.route(path, routing::get(observed(AnyHandler::new(cluster::stream))));
     }
     for operation in operations() {
         // Keys may contain slashes.
         let path = operation.path.replace("{key}", "{*key}");
-        router = router.route(&path, guarded_handler(&api, operation));
+        let method = MethodFilter::try_from(operation.method.clone()).expect("an operation has a standard method");
+        router = router.route(&path, routing::on(method, observed(guarded(operation))));
     }
 
+    let observe_page = async |State(api): State<Shared>, request: Request, next: Next| {
+        ingress::observe(api, request, |request, _| next.run(request)).await
+    };
     router
-        .route(websocket::LEAF_PATH, axum::routing::get(leaves::stream))
-        .merge((pages.router)(&api))
-        .fallback(ingress::not_found)
-        .method_not_allowed_fallback(async || ApiError::WrongMethod)
-        .layer(from_fn_with_state(Arc::clone(&api), ingress::observe))
+        .route(websocket::LEAF_PATH, routing::get(observed(AnyHandler::new(leaves::stream))))
+        .merge((pages.router)(&api).layer(from_fn_with_state(Arc::clone(&api), observe_page)))
+        .fallback(observed(AnyHandler::new(ingress::not_found)))
+        .method_not_allowed_fallback(observed(AnyHandler::new(async || ApiError::WrongMethod)))
         .with_state(api)
 }
 
-/// Wraps the handler of an operation in its middleware. The guard is added last, so it runs first.
-fn guarded_handler(api: &Shared, operation: Operation) -> MethodRouter<Shared> {
-    let mut handler = operation.handler.clone();
+/// Puts `ingress` before a handler.
+fn observed(handler: AnyHandler) -> AnyHandler {
+    AnyHandler::from_fn(move |request, api| {
+        let handler = handler.clone();
+        Box::pin(ingress::observe(api, request, move |request, api| handler.handle(request, api)))
+    })
+}
+
+/// Puts `guard` before the handler of an operation, and `conditions` between the two if the route has one record.
+fn guarded(mut operation: Operation) -> AnyHandler {
     if let Some(collection) = operation.record {
-        handler = handler.layer(from_fn_with_state((Arc::clone(api), collection), conditions::apply));
+        let handler = operation.handler;
+        operation.handler = AnyHandler::from_fn(move |request, api| {
+            Box::pin(conditions::apply(api, collection, request, handler.clone()).map(IntoResponse::into_response))
+        });
     }
-    handler.layer(from_fn_with_state((Arc::clone(api), Arc::new(operation)), admit))
+
+    let operation = Arc::new(operation);
+    AnyHandler::from_fn(move |request, api| Box::pin(admit(api, Arc::clone(&operation), request)))
 }
 
 /// The bytes of the 408 response for a request head that did not arrive in time.

@@ -26,7 +26,16 @@ pub struct AnyHandler(Arc<dyn Fn(Request, Shared) -> ResponseFuture + Send + Syn
 
 impl AnyHandler {
     pub fn new<T>(handler: impl HandlerFn<T>) -> Self {
-        Self(Arc::new(move |request, api| handler.clone().call(request, api)))
+        Self::from_fn(move |request, api| handler.clone().call(request, api))
+    }
+
+    pub(crate) fn from_fn(handle: impl Fn(Request, Shared) -> ResponseFuture + Send + Sync + 'static) -> Self {
+        Self(Arc::new(handle))
+    }
+
+    /// The returned future does nothing until it is polled.
+    pub(crate) fn handle(&self, request: Request, api: Shared) -> ResponseFuture {
+        (self.0)(request, api)
     }
 }
 
@@ -34,7 +43,7 @@ impl Handler<(), Shared> for AnyHandler {
     type Future = ResponseFuture;
 
     fn call(self, request: Request, api: Shared) -> ResponseFuture {
-        (self.0)(request, api)
+        self.handle(request, api)
     }
 }
 

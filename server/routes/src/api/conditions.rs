@@ -3,9 +3,8 @@
 //!
 //! A read never answers 304. A response can hold more than its record, such as the state of a space.
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::header;
-use axum::middleware::Next;
 use axum::response::Response;
 use knot_domain::records::condition::{RecordCondition, record_etag};
 use knot_engine::Precondition;
@@ -14,12 +13,14 @@ use super::error::ApiError;
 use super::guard::is_safe;
 use super::state::Shared;
 use super::{etag, path};
+use crate::handler::AnyHandler;
 
 /// Adds the ETag to a read, or runs a write under the request's preconditions.
 pub(super) async fn apply(
-    State((api, collection)): State<(Shared, &'static str)>,
+    api: Shared,
+    collection: &'static str,
     request: Request,
-    next: Next,
+    handler: AnyHandler,
 ) -> Result<Response, ApiError> {
     // The record's key follows its kind in the path, as in `/api/users/{user_id}`.
     let key = path::decode(request.uri().path().split('/').nth(3).unwrap_or_default())?;
@@ -28,7 +29,7 @@ pub(super) async fn apply(
         // Read the ETag first. One that is newer than the response would let the client overwrite an unseen change.
         let current = record_etag(&api.handle, collection, &key).await?;
         api.accounts.caught_up().await?;
-        let mut response = next.run(request).await;
+        let mut response = handler.handle(request, api).await;
         if response.status().is_success() {
             response.headers_mut().insert(header::ETAG, etag::header(current));
         }
@@ -37,7 +38,7 @@ pub(super) async fn apply(
 
     let precondition = etag::precondition(request.headers())?;
     if precondition == Precondition::default() {
-        return Ok(next.run(request).await);
+        return Ok(handler.handle(request, api).await);
     }
-    Ok(RecordCondition { collection, key, precondition }.scope(next.run(request)).await)
+    Ok(RecordCondition { collection, key, precondition }.scope(handler.handle(request, api)).await)
 }

@@ -11,11 +11,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use futures_util::future::BoxFuture;
 use knot_domain::accounts::{Access, Caller, Permission, Secret, SessionKey};
 use knot_engine::documents::Scope;
 use knot_node::handle::CausalContext;
@@ -49,11 +49,7 @@ pub struct Peer(pub SocketAddr);
 pub struct RouteLabel(pub &'static str);
 
 /// The middleware of every operation. It authorizes the request, runs its handler and adds the common headers.
-pub(super) async fn admit(
-    State((api, operation)): State<(Shared, Arc<Operation>)>,
-    mut request: Request,
-    next: Next,
-) -> Response {
+pub(super) async fn admit(api: Shared, operation: Arc<Operation>, mut request: Request) -> Response {
     // Everything from here on tells a read by its method.
     if operation.only_reads && request.method() == operation.method {
         *request.method_mut() = Method::GET;
@@ -66,7 +62,8 @@ pub(super) async fn admit(
     let admitted = authorize(&api, &operation, &context, &mut request).await;
     let mut response = match admitted {
         Ok(Admission { may_see_servers, permit }) => {
-            let response = run(&context, permit, request, next).await;
+            let handled = operation.handler.handle(request, Arc::clone(&api));
+            let response = run(&context, permit, is_write, handled).await;
             // A 421 lists the addresses of another zone's servers.
             let is_elsewhere =
                 operation.needs == Needs::Collection && response.status() == StatusCode::MISDIRECTED_REQUEST;
@@ -78,7 +75,7 @@ pub(super) async fn admit(
     if is_write {
         causal::add_token(&api, &context, &mut response).await;
     } else if has_causal_tokens && operation.needs == Needs::Collection {
-        response = causal::confirm_read(&api, context, response).await;
+        response = Box::pin(causal::confirm_read(&api, context, response)).await;
     }
     if is_write || has_causal_tokens {
         causal::add_run_id(&api, &mut response);
@@ -126,7 +123,9 @@ async fn authorize(
     let (access, permit) = match authenticate_within_limits(api, method, headers, is_query).await? {
         Some(authenticated) => authenticated,
         None if has_deleted_user(api, headers) => return Err(ApiError::UserDeleted),
-        None if is_feed => return Err(changes::confirm_refusal(api, headers, ApiError::Unauthorized, |_| true).await),
+        None if is_feed => {
+            return Err(Box::pin(changes::confirm_refusal(api, headers, ApiError::Unauthorized, |_| true)).await);
+        }
         None => return Err(unauthorized(api, headers).await),
     };
 
@@ -135,7 +134,7 @@ async fn authorize(
             return Err(refusal);
         }
         let admits = |current: &Access| check_with_grants(current, operation, method, uri).is_ok();
-        return Err(changes::confirm_refusal(api, headers, refusal, admits).await);
+        return Err(Box::pin(changes::confirm_refusal(api, headers, refusal, admits)).await);
     }
 
     let caller = access.caller().clone();
@@ -215,11 +214,14 @@ async fn unauthorized(api: &Api, headers: &HeaderMap) -> ApiError {
 }
 
 /// Runs the handler. Writes complete even if the client disconnects, and `context` records them.
-pub async fn run(context: &CausalContext, permit: RequestPermit, request: Request, next: Next) -> Response {
-    if is_safe(request.method()) {
-        return permit.run(request, next).await;
-    }
-    DetachOnDrop::new(context.clone().scope(permit.run(request, next))).await
+pub async fn run(
+    context: &CausalContext,
+    permit: RequestPermit,
+    is_write: bool,
+    handled: BoxFuture<'static, Response>,
+) -> Response {
+    let handled = permit.run(is_write, handled);
+    if is_write { DetachOnDrop::new(context.clone().scope(handled)).await } else { handled.await }
 }
 
 /// Checks a request against the caller's permissions and the scopes of its token. Grants do not count here.

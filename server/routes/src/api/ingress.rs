@@ -1,8 +1,9 @@
 //! The outermost layer around the API and pages: header limits, metrics, the log and unknown paths.
 
+use std::sync::Arc;
+
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Uri, Version, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 
@@ -18,7 +19,11 @@ use crate::metrics::Route;
 const METHOD_OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 
 /// Validates the request head, records metrics and logs the request.
-pub(super) async fn observe(State(api): State<Shared>, request: Request, next: Next) -> Response {
+pub(super) async fn observe<F: Future<Output = Response>>(
+    api: Shared,
+    request: Request,
+    handle: impl FnOnce(Request, Shared) -> F,
+) -> Response {
     let began = Instant::now();
     let method = request.method().clone();
     if let Some(address) = web_ports::address_of(request.headers()) {
@@ -28,8 +33,8 @@ pub(super) async fn observe(State(api): State<Shared>, request: Request, next: N
 
     let line = RequestLine::new(&api, &request);
     let response = match check_head(&request) {
-        Ok(()) => next.run(request).await,
-        Err(error) => refuse(&api, request.uri(), request.headers(), error).await,
+        Ok(()) => handle(request, Arc::clone(&api)).await,
+        Err(error) => Box::pin(refuse(&api, request.uri(), request.headers(), error)).await,
     };
 
     let path = response.extensions().get().map_or("other", |RouteLabel(path)| path);

@@ -1,11 +1,9 @@
 //! Endpoint declarations: the single source for routing, permissions, metrics and OpenAPI.
 
 use axum::http::Method;
-use axum::routing::{self, MethodRouter};
 use knot_domain::accounts::Permission;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use super::state::Shared;
 use crate::handler::{AnyHandler, HandlerFn};
 
 /// The authorization that a route requires.
@@ -53,7 +51,7 @@ pub(super) struct Operation {
     pub(super) answer: Option<(&'static str, SchemaOf)>,
     /// The names and descriptions of further headers of a successful response.
     pub(super) answer_headers: Vec<(&'static str, &'static str)>,
-    pub(super) handler: MethodRouter<Shared>,
+    pub(super) handler: AnyHandler,
 }
 
 const JSON: &str = "application/json";
@@ -65,7 +63,7 @@ impl Operation {
         tag: &'static str,
         summary: &'static str,
         needs: Needs,
-        handler: MethodRouter<Shared>,
+        handler: AnyHandler,
     ) -> Self {
         Self {
             only_reads: method.is_safe(),
@@ -182,7 +180,7 @@ macro_rules! methods {
             needs: Needs,
             handler: impl HandlerFn<T>,
         ) -> Operation {
-            Operation::new(Method::$method, path, tag, summary, needs, routing::$name(AnyHandler::new(handler)))
+            Operation::new(Method::$method, path, tag, summary, needs, AnyHandler::new(handler))
         })+
     };
 }

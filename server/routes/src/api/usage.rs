@@ -21,16 +21,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::Request;
-use axum::middleware::Next;
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use knot_domain::accounts::{Caller, Permission, UserLimits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{ApiError, UserBusy};
-use super::guard::is_safe;
 
 /// How many requests of one user may wait or run. This is a third of the connections of one host, which may be a proxy.
 pub(super) const REQUESTS_MAX: usize = 256;
@@ -143,12 +141,11 @@ impl Table {
 
 impl RequestPermit {
     /// Runs the handler. A write pays only for its request, because the engine does its work.
-    pub(super) async fn run(self, request: Request, next: Next) -> Response {
-        let Some(user) = self.user else { return next.run(request).await };
-        let is_metered = self.is_paced && is_safe(request.method());
+    pub(super) async fn run(self, is_write: bool, handled: BoxFuture<'static, Response>) -> Response {
+        let Some(user) = self.user else { return handled.await };
+        let is_metered = self.is_paced && !is_write;
         // The box keeps the future of every other request small.
-        let mut response =
-            if is_metered { Box::pin(user.metered(next.run(request))).await } else { next.run(request).await };
+        let mut response = if is_metered { Box::pin(user.metered(handled)).await } else { handled.await };
         drop(self.permits);
 
         response.extensions_mut().insert(user.feeds.clone());

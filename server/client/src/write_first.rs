@@ -3,7 +3,7 @@
 //! An overloaded server sends 503 on accept. hyper treats a response before the request as a protocol error, which
 //! would hide the reason.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
@@ -35,8 +35,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for WriteFirst<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for WriteFirst<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
         if written.is_ready() && !self.has_written {
             self.has_written = true;
             if let Some(reader) = self.reader.take() {
@@ -44,6 +52,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteFirst<S> {
             }
         }
         written
+    }
+
+    /// Unless this is true, hyper copies the whole body of a request behind its head.
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -229,6 +229,16 @@ pub struct PutAll {
     pub timeout: Duration,
 }
 
+impl PutAll {
+    /// The ordinary request for the document at `index`.
+    pub fn take_request(&mut self, index: usize) -> EditRequest {
+        let Self { only_creates, replicas, timeout, .. } = *self;
+        let (document, edit) = self.creations.take_edit(index);
+        let precondition = Precondition { if_match: None, if_none_match: only_creates.then_some(EtagMatch::Any) };
+        EditRequest { document, edit, precondition, replicas, timeout }
+    }
+}
+
 /// What an edit records besides its [`EditRequest`]. The default records nothing.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]

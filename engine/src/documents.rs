@@ -768,12 +768,6 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         None
     }
 
-    /// [`Document::first_value`] for a change whose hash has just been computed, and need not be again.
-    #[doc(hidden)]
-    fn first_value_of_intact(chunk: &[u8]) -> Option<Vec<u8>> {
-        Self::first_value(chunk)
-    }
-
     /// Whether the change creates no conflict if it follows a document's only head.
     #[doc(hidden)]
     fn is_ordinary(chunk: &[u8]) -> bool {

@@ -241,6 +241,8 @@ pub const UPKEEP: &[Mark] = &[
     // New documents
     Mark { name: "created in a group", why: "many documents share one buffer and one completion" },
     Mark { name: "created beside an ordinary edit", why: "a known name leaves its group for the general path" },
+    Mark { name: "content dropped after an import's edit", why: "a log stays open without the content that wrote it" },
+    Mark { name: "put answered unopened", why: "a stored value stands in for a document that may be changing" },
     Mark { name: "creation stored unopened", why: "a peer's first change is checked without its document" },
     Mark {
         name: "opened while being created",

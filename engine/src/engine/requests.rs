@@ -18,7 +18,7 @@ use std::sync::Arc;
 use super::context::context;
 use super::expiry::Expirer;
 use super::{Engine, expiry};
-use crate::api::{EditId, EditOptions, EditRequest, EtagMatch, Precondition, PutAll, ReadId, ReadOptions, ValueForm};
+use crate::api::{EditId, EditOptions, EditRequest, PutAll, ReadId, ReadOptions, ValueForm};
 use crate::documents::{Document, DocumentId, Edit, Ttl};
 use crate::identity::ChangeHash;
 use crate::replication::{QueuedEdit, SharedEdit};
@@ -34,7 +34,7 @@ impl<D: Document> Engine<D> {
         self.stats.edits += 1;
 
         let clock = self.prepare_deadline(&options, matches!(request.edit, Edit::Delete), now);
-        self.queue_edit(QueuedEdit { id, request: Arc::new(request), options, wall, clock }, now);
+        self.queue_edit(QueuedEdit { id, request: Arc::new(request), options, wall, clock, is_bulk: false }, now);
         self.settle(now);
         id
     }
@@ -43,8 +43,8 @@ impl<D: Document> Engine<D> {
     /// have the following numbers.
     #[doc(hidden)]
     #[inline(never)]
-    pub fn put_all(&mut self, request: PutAll, options: &EditOptions, wall: Wall, now: Instant) -> EditId {
-        let PutAll { mut creations, only_creates, replicas, timeout } = request;
+    pub fn put_all(&mut self, mut puts: PutAll, options: &EditOptions, wall: Wall, now: Instant) -> EditId {
+        let PutAll { ref creations, only_creates, replicas, timeout } = puts;
         let first = EditId(self.ids.next_request());
         for _ in 1..creations.len() {
             self.ids.next_request();
@@ -53,14 +53,11 @@ impl<D: Document> Engine<D> {
 
         let clock = self.prepare_deadline(options, false, now);
         let shared = SharedEdit { first, options, only_creates, replicas, timeout, wall, clock };
-        for index in self.replica.create_all(&creations, shared, now) {
-            let (document, edit) = creations.take_edit(index);
-            let precondition = Precondition { if_match: None, if_none_match: only_creates.then_some(EtagMatch::Any) };
-            let request = Arc::new(EditRequest { document, edit, precondition, replicas, timeout });
-            self.queue_edit(
-                QueuedEdit { id: shared.id_of(index), request, options: options.clone(), wall, clock },
-                now,
-            );
+        for index in self.replica.create_all(creations, shared, now) {
+            let request = Arc::new(puts.take_request(index));
+            let edit =
+                QueuedEdit { id: shared.id_of(index), request, options: options.clone(), wall, clock, is_bulk: true };
+            self.queue_edit(edit, now);
         }
 
         self.settle(now);

@@ -20,15 +20,17 @@ pub enum ReturnFault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ValueFault {
-    /// Stores the previous value with a peer's change.
+    /// Stores the previous value with a change that the content lacks, such as a peer's.
     StaleValue,
     /// Stores the value of a peer's first change without verifying it.
     UnverifiedValue,
+    /// Answers a line of an import from the stored value, although an earlier line is about to replace that.
+    LineOvertakes,
 }
 
 impl ValueFault {
     /// Every bug.
-    pub const ALL: &[Self] = &[Self::StaleValue, Self::UnverifiedValue];
+    pub const ALL: &[Self] = &[Self::StaleValue, Self::UnverifiedValue, Self::LineOvertakes];
 
     /// The command-line name.
     #[must_use]
@@ -36,6 +38,7 @@ impl ValueFault {
         match self {
             Self::StaleValue => "stale_value",
             Self::UnverifiedValue => "unverified_value",
+            Self::LineOvertakes => "line_overtakes",
         }
     }
 }

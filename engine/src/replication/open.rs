@@ -82,7 +82,7 @@ use self::document::{ContentState, OpenDocument};
 use self::load::Upkeep;
 use self::orphans::Orphans;
 use self::prepare::Prepared;
-use self::queue::{Incoming, Task, Waiter};
+use self::queue::{Incoming, QueuedEdit, Task, Waiter};
 use self::update::ContentUpdate;
 use super::store::Store;
 use super::store::records::DocKey;
@@ -207,7 +207,10 @@ impl<D: Document> Documents<D> {
     }
 
     pub(crate) fn push_waiter(&mut self, key: DocKey, id: &DocumentId, waiter: Waiter) {
-        self.cache.touch(key, id).waiters.push_back(waiter);
+        let is_bulk = matches!(waiter, Waiter::Edit(QueuedEdit { is_bulk: true, .. }));
+        let open = self.cache.touch(key, id);
+        open.is_transient = is_bulk && open.log.is_none() && open.waiters.is_empty();
+        open.waiters.push_back(waiter);
         self.waiting += 1;
     }
 
@@ -360,6 +363,7 @@ impl<D: Document> Documents<D> {
     pub(crate) fn settle(&mut self, store: &Store, key: &DocKey) {
         if let Some(open) = self.cache.get_mut(key) {
             open.leave_backlog_on_disk(store, key);
+            open.drop_content_if_transient();
         }
         planted!(store.faults(), EvictsPending, return self.cache.settle(key, |_| false));
         self.cache.settle(key, |batch| store.is_pending(batch));

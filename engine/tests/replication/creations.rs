@@ -210,3 +210,25 @@ fn an_equal_stored_value_spares_the_load_only_while_it_is_current() {
         assert_eq!(node.read(&named("a")), Ok(json!({"n": 1})));
     }
 }
+
+#[test]
+fn an_import_keeps_only_the_content_that_was_in_use() {
+    let mut node: Node = keeping(Disk::new());
+    let content_bytes = |node: &Node| {
+        let [_logs, content] = node.engine.caches();
+        content.depth
+    };
+    let import = |node: &mut Node, number: u32| {
+        submit(node, prepare(&[("a", json!({"n": number}))]), false, &EditOptions::default());
+        assert!(answers(node).pop().unwrap().unwrap().changed);
+    };
+
+    import(&mut node, 1);
+    import(&mut node, 2);
+    assert_eq!(content_bytes(&node), 0);
+
+    // The log is still in the cache, which shows that the document is edited often.
+    import(&mut node, 3);
+    assert!(content_bytes(&node) > 0);
+    assert_eq!(node.read(&named("a")), Ok(json!({"n": 3})));
+}

@@ -44,6 +44,7 @@ mod selection;
 mod sizes;
 mod values;
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::{ControlFlow, Range};
@@ -57,7 +58,7 @@ use knot_engine::seal::KeyRing;
 use knot_engine::transfer::{Scan, Transfer};
 use knot_engine::{
     ChangeHash, DocumentView, EditError, EditOptions, EditRequest, Edited, Engine, HistoryEntry, NodeId, PutAll,
-    ReadError, ReadOptions, Review, ReviewError, Reviewed, StoredValue, Summary, ValueForm, VersionView,
+    ReadError, ReadOptions, Review, ReviewError, Reviewed, StoredValue, Summary, ValueForm, ValueView, VersionView,
 };
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast, mpsc, oneshot, watch};
 
@@ -232,18 +233,19 @@ impl Handle {
         self.window.submit(&self.channels, options, GroupEdits::Requests(requests), bytes).await
     }
 
-    /// Like [`Handle::edit_group`], for prepared PUTs.
+    /// Like [`Handle::edit_group`], for prepared PUTs. The driver drops `locks` once all of them have an outcome.
     #[doc(hidden)]
     pub async fn put_group(
         &self,
         options: EditOptions,
         mut puts: PutAll,
         bytes: usize,
+        locks: Box<dyn Any + Send>,
     ) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
         if !puts.only_creates {
             puts.creations = self.stored_values.compare(&self.channels, puts.creations).await?;
         }
-        self.window.submit(&self.channels, options, GroupEdits::Puts(puts), bytes).await
+        self.window.submit(&self.channels, options, GroupEdits::Puts(puts, locks), bytes).await
     }
 
     /// Adds `tokens` to `context`, and waits up to five seconds until this server durably holds what they cover.
@@ -303,18 +305,18 @@ impl Handle {
         self.stored_values.serve(&self.channels, ids).await
     }
 
-    /// Passes the stored JSON of the first of `places` to `append`, on a thread that may block, and returns `text`. It
+    /// Passes the stored values of the first of `places` to `append`, on a thread that may block, and returns `text`. It
     /// ends before a document without a stored value, and when `append` breaks.
     #[doc(hidden)]
     pub async fn copy_stored<T: Send + 'static>(
         &self,
         places: Vec<Place>,
         mut text: T,
-        append: fn(&mut T, &[u8]) -> ControlFlow<()>,
+        append: fn(&mut T, &ValueView<'_>) -> ControlFlow<()>,
     ) -> Result<T, Stopped> {
         let values = self.stored_values.clone();
         let copy = move |_: &dyn Storage| {
-            values.serve_while(&places, |json| append(&mut text, json));
+            values.serve_while(&places, |value| append(&mut text, value));
             text
         };
         self.channels.with_storage(copy).await

@@ -138,3 +138,64 @@ fn a_new_server_fetches_an_import_beside_edits_and_exports_the_same() {
         );
     }
 }
+
+#[test]
+fn pages_have_every_document_once_whatever_the_sizes() {
+    let server = Server::start(Setup::new("one", "au"));
+    let client = server.client();
+
+    // Runs of larger documents end a batch early, and the largest have no stored value.
+    let text_bytes = |number: usize| match number {
+        700..1_100 => 12_000,
+        _ if number % 450 == 449 => 60_000,
+        _ => 10,
+    };
+    let value = |number: usize| json!({"text": "x".repeat(text_bytes(number))});
+    let expected: BTreeMap<String, Value> = (0..2_000).map(|number| (format!("k{number:04}"), value(number))).collect();
+    let body: String = expected.iter().map(|(key, value)| line(key, &value.to_string())).collect();
+    assert_eq!(import(&client, "things?errors_only=true", &body)[0]["created"], 2_000);
+    assert!(export(&client, "things", "") == expected);
+
+    for limit in [100, 101, 1_000] {
+        let mut listed = Vec::new();
+        let mut after = String::new();
+        loop {
+            let path = format!("/api/documents/things?limit={limit}{after}");
+            let page: Value = client.request("GET", &path, &[], None).expect(200).text().parse().unwrap();
+            let entries = page["data"].as_array().unwrap();
+            assert!((1..=limit).contains(&entries.len()), "{path} has {} entries", entries.len());
+            listed.extend(
+                entries.iter().map(|entry| (entry["key"].as_str().unwrap().to_owned(), entry["value"].clone())),
+            );
+
+            let Some(next) = page["next"].as_str() else { break };
+            after = format!("&after={next}");
+        }
+        assert!(listed.iter().map(|(key, value)| (key, value)).eq(&expected), "limit {limit}");
+    }
+}
+
+#[test]
+fn an_import_and_patches_together_keep_the_schema() {
+    let server = Server::start(Setup::new("one", "au"));
+    let client = server.client();
+    // Each write alone is valid, but a patch that was checked against `{"free":true}` must not follow `{}`.
+    client.put("/api/collections/things/schema", &json!({"dependentRequired": {"gift": ["free"]}})).expect(200);
+    client.put("/api/documents/things/a", &json!({"free": true})).expect(201);
+
+    let patcher = server.client();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let merge = [("content-type", "application/merge-patch+json")];
+            for _ in 0..100 {
+                patcher.request("PATCH", "/api/documents/things/a", &merge, Some(br#"{"gift":1}"#));
+                let value = &cluster::documents(&patcher, "things")["a"];
+                assert!(value.get("gift").is_none() || value.get("free").is_some(), "{value}");
+            }
+        });
+        for value in [r#"{"free":true}"#, "{}"].into_iter().cycle().take(100) {
+            // The parser takes the first line of a request.
+            import(&client, "things", &[line("first", "{}"), line("a", value)].concat());
+        }
+    });
+}

@@ -141,8 +141,13 @@ impl Creations {
         self.documents.iter().filter(|creation| matches!(creation.stored, Stored::Other(_))).count()
     }
 
+    /// The values of the documents, in order. Each is parsed anew.
+    pub fn values(&self) -> impl Iterator<Item = Value> {
+        self.documents.iter().map(|creation| self.parse(creation))
+    }
+
     /// The ordinary edit for the document at `index`.
-    pub fn take_edit(&mut self, index: usize) -> (DocumentId, Edit) {
+    pub(crate) fn take_edit(&mut self, index: usize) -> (DocumentId, Edit) {
         let stored = std::mem::replace(&mut self.documents[index].stored, Stored::Unknown);
         let creation = &self.documents[index];
         let value = if let Stored::Other(value) = stored { *value } else { self.parse(creation) };

@@ -243,14 +243,9 @@ impl Document for AutomergeDocument {
     }
 
     fn first_value(chunk: &[u8]) -> Option<Vec<u8>> {
-        let json = Self::first_value_of_intact(chunk)?;
-        chunk::has_checksum(chunk, chunk::hash(chunk)).then_some(json)
-    }
-
-    fn first_value_of_intact(chunk: &[u8]) -> Option<Vec<u8>> {
         let mut json = Vec::new();
         single::write_first_json(&Encoded::read(chunk)?, &mut Flat::default(), &mut json)?;
-        Some(json)
+        chunk::has_checksum(chunk, chunk::hash(chunk)).then_some(json)
     }
 
     fn is_ordinary(chunk: &[u8]) -> bool {

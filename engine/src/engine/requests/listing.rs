@@ -98,13 +98,14 @@ impl<D: Document> Engine<D> {
         changes
     }
 
-    /// The live documents with several changes among the first `limit` updates after `sequence`. Also returns the
-    /// sequence number of the last of those updates, if there are that many. A skipped update costs almost nothing.
+    /// The live documents among the first `limit` updates after `sequence`. Beyond `all_until`, it skips those with
+    /// only one change, which costs almost nothing. Also returns the sequence number of the last of the updates, if
+    /// there are that many.
     #[doc(hidden)]
     #[must_use]
     #[inline(never)]
-    pub fn edited_since(&self, sequence: u64, limit: usize) -> (Vec<Summary>, Option<u64>) {
-        self.replica.index().edited_since(sequence, limit)
+    pub fn edited_since(&self, sequence: u64, all_until: u64, limit: usize) -> (Vec<Summary>, Option<u64>) {
+        self.replica.index().edited_since(sequence, all_until, limit)
     }
 
     /// The sequence numbers above `sequence` at which [`Engine::changes_since`] may report a delete in a collection.

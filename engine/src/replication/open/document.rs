@@ -24,6 +24,7 @@ use super::replays::Replays;
 use super::value::ValueRow;
 use crate::api::{BatchId, LoadId};
 use crate::documents::{Document, DocumentId, Log};
+use crate::marks::upkeep;
 use crate::replication::store::Store;
 use crate::replication::store::base::Base;
 use crate::replication::store::records::{DocumentRecord, Image};
@@ -80,6 +81,8 @@ pub(crate) struct OpenDocument<D> {
     pub(super) tasks: VecDeque<Task>,
     /// Whether a compaction waits for the content.
     pub(super) wants_content: bool,
+    /// Whether the document was loaded for one line of an import, and no other request has followed.
+    pub(super) is_transient: bool,
     /// How many trials in a row the waiters have waited for. At the limit, they overtake incoming changes.
     pub(super) trials_awaited: u8,
 
@@ -133,6 +136,7 @@ impl<D: Document> OpenDocument<D> {
             incoming: VecDeque::new(),
             tasks: VecDeque::new(),
             wants_content: false,
+            is_transient: false,
             trials_awaited: 0,
             prepared: None,
             rendered: None,
@@ -284,6 +288,16 @@ impl<D: Document> OpenDocument<D> {
     pub(super) fn set_content(&mut self, document: D) {
         assert!(self.log.is_some() && !self.awaits_rows(), "content belongs to a log in memory");
         self.state = ContentState::Ready(document);
+    }
+
+    /// Frees the content that only an import has needed. It would evict documents that clients use, and freeing it is
+    /// much cheaper while the processor still caches it.
+    pub(super) fn drop_content_if_transient(&mut self) {
+        if self.is_transient && self.is_ready() && self.is_current() && self.is_idle() {
+            upkeep!("content dropped after an import's edit");
+            self.is_transient = false;
+            self.drop_content();
+        }
     }
 
     /// Forgets the content. A running job's verdict becomes stale, but a load goes on.

@@ -68,6 +68,8 @@ pub(crate) struct QueuedEdit {
     pub(crate) wall: Wall,
     /// The time that most members agree on.
     pub(crate) clock: Option<Wall>,
+    /// Whether the edit is a line of an import, and so no sign that the document will be used again soon.
+    pub(crate) is_bulk: bool,
 }
 
 /// A change that has arrived, and whose metadata has yet to be validated.

@@ -76,12 +76,7 @@ impl<D: Document> Documents<D> {
             return None;
         }
 
-        let is_first_change = open.record.as_ref().is_some_and(|record| record.changes == 1);
-        let value = if is_first_change && let Some(value) = first_value::<D>(chunk) {
-            value
-        } else {
-            self.render_if_quick(key, bytes_max, stats)?
-        };
+        let value = self.render_if_quick(key, bytes_max, stats)?;
         self.cache.get_mut(key)?.value_bytes = value.json.len();
         (value.json.len() <= bytes_max).then_some(value)
     }
@@ -194,10 +189,4 @@ impl<D: Document> Documents<D> {
 /// Whether rendering would take too long for the engine's task. Returns `None` after a panic.
 fn is_slow_to_render<D: Document>(content: &mut D) -> Option<bool> {
     catch_unwind(AssertUnwindSafe(|| content.is_slow(None))).ok()
-}
-
-/// The value of a document that consists of this one change, if that can be had without building it.
-fn first_value<D: Document>(chunk: &[u8]) -> Option<Rendered> {
-    let json = catch_unwind(|| D::first_value_of_intact(chunk)).ok().flatten()?;
-    Some(Rendered { json, is_conflict_free: true })
 }

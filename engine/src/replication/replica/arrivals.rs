@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use super::Replica;
-use super::job::Work;
+use super::job::{Job, Subject};
 use crate::documents::creations::{CheckedCreation, CreationChecker};
 use crate::documents::{ChangeKind, Document, DocumentId, KEY_RECORD_OPS};
 use crate::faults::planted;
@@ -77,8 +77,7 @@ impl<D: Document> Replica<D> {
             // The repair limits the windows that have a ticket, and so the jobs.
             if is_large && origin == Origin::Repair && ticket.is_some() {
                 upkeep!("window checked by a job");
-                let key = self.index().key(&arrivals.changes[0].document);
-                return self.hand_off(key, Work::Check(Box::new(arrivals)));
+                return self.queue_job(Job(Subject::Arrivals(Box::new(arrivals))));
             }
             arrivals.check();
         }

@@ -1,4 +1,5 @@
-//! The ways into the log of an open document. All end in [`Replica::append`], and all that this node writes passes `make_edit` first.
+//! The ways into the log of an open document. All end in [`Replica::append`], and all that this node writes passes
+//! `make_edit` first.
 //!
 //! | Way | Entry point | Then |
 //! |---|---|---|
@@ -87,7 +88,7 @@ impl<D: Document> Replica<D> {
             Admission::Blocked => return false,
             Admission::Store(header, Incoming { chunk, ticket, origin, .. }, quarantine) => {
                 let change = NewChange { header: &header, chunk, quarantine, origin };
-                self.append(key, change, ValueSource::Change, now, stats);
+                self.append(key, change, ValueSource::Nowhere, now, stats);
                 self.open.on_stored(&mut self.store, key, ticket, origin);
             }
         }
@@ -112,7 +113,7 @@ impl<D: Document> Replica<D> {
         now: Instant,
         stats: &mut Stats,
     ) {
-        let QueuedEdit { id, request, options, wall, clock } = queued;
+        let QueuedEdit { id, request, options, wall, clock, .. } = queued;
         let EditRequest { document, edit, precondition, replicas, timeout } = Arc::unwrap_or_clone(request);
         let idempotency_key = plan.as_ref().map_or(options.key, Plan::key);
         let faults = self.store.faults();

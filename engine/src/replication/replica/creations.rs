@@ -19,11 +19,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Replica;
-use super::storage::FollowUps;
+use super::storage::{DurableChange, FollowUps};
 use crate::api::{EditId, EditOptions, Edited, Event, Summary};
 use crate::causal::Dot;
 use crate::documents::creations::{CheckedCreation, Creation, CreationChecker, Sealer, Stored};
-use crate::documents::{ACTOR_BYTES, Creations, Document, DocumentId, Lifetime, Ttl, scope_index};
+use crate::documents::{ACTOR_BYTES, Creations, Document, DocumentId, Lifetime, Ttl};
 use crate::faults::planted;
 use crate::identity::ChangeHash;
 use crate::marks::upkeep;
@@ -67,8 +67,8 @@ struct FirstChange {
 }
 
 impl<D: Document> Replica<D> {
-    /// Writes the new ones among these documents, and answers for those that have the same value already. Returns the
-    /// indexes of the others, which need ordinary edits.
+    /// Writes each document that is new, and answers each PUT that would change nothing. Returns the indexes of the
+    /// other PUTs, which need ordinary edits.
     pub(crate) fn create_all(&mut self, creations: &Creations, edit: SharedEdit<'_>, now: Instant) -> Vec<usize> {
         let all = creations.documents();
         let Some(Creation { id: first, .. }) = all.first() else { return Vec::new() };
@@ -92,6 +92,7 @@ impl<D: Document> Replica<D> {
         for (index, (creation, key)) in all.iter().zip(self.keys_of(creations.ids())).enumerate() {
             let Creation { id, nodes, .. } = creation;
             // The ordinary edits are queued afterwards, and a later PUT of the same document must not overtake them.
+            planted!(self.store.faults(), LineOvertakes, keys_left.clear());
             if keys_left.contains(&key) {
                 left.push(index);
                 continue;
@@ -132,6 +133,7 @@ impl<D: Document> Replica<D> {
             self.store.then(Completion::Edit(answer));
         }
         if !unchanged.is_empty() {
+            upkeep!("put answered unopened");
             self.store.outbox.emit(Effect::Durable { authored: Vec::new(), edits: unchanged });
         }
         left
@@ -139,7 +141,7 @@ impl<D: Document> Replica<D> {
 
     /// Writes a single edit if it creates a small document. Returns false if it needs the general path.
     pub(super) fn create(&mut self, key: &DocKey, queued: &QueuedEdit, now: Instant) -> bool {
-        let QueuedEdit { id: first, request, options, wall, clock } = queued;
+        let QueuedEdit { id: first, request, options, wall, clock, .. } = queued;
         let document = &request.document;
 
         // A document that does not exist fails every `If-Match`, and passes every `If-None-Match`.
@@ -200,24 +202,14 @@ impl<D: Document> Replica<D> {
     ) {
         self.index().prefetch(documents.iter().map(|document| &document.key));
         for NewDocument { key, record, etag, authored } in documents {
-            if let Some(change) = authored {
-                stats.changes_authored += 1;
-                follow_ups.authored.push((record.id.clone(), change));
-            } else {
-                stats.changes_received += 1;
-                follow_ups.received[scope_index(record.id.scope())] += 1;
-            }
-
             let (id, sequence, modified) = (record.id.clone(), record.sequence, record.modified());
-            self.store.on_updated(key, record, origin, now);
+            self.open.end_creation(&key);
+            self.on_durable(DurableChange { key, record, authored, origin }, follow_ups, now, stats);
+
+            // The etag is known, so this spares the lookup and the hash of `Store::report_change`.
             if !self.index().is_hidden(&key) {
                 let summary = Summary { id, etag, deleted: false, revived: false, sequence, modified, changes: 1 };
                 self.store.outbox.event(Event::Changed(summary));
-            }
-
-            self.open.end_creation(&key);
-            if self.open.on_updated(&self.store, &key) {
-                follow_ups.woken.push(key);
             }
         }
     }

@@ -14,14 +14,19 @@ use crate::replication::recovery::scrub::Reading;
 use crate::replication::retention::trim::Trimmer;
 use crate::replication::store::records::DocKey;
 
-/// A pure computation on one document. The engine continues while it awaits the [`Verdict`].
+/// A pure computation. The engine continues while it awaits the [`Verdict`].
 #[derive(Debug)]
-pub struct Job<D> {
-    pub(super) key: DocKey,
-    pub(super) work: Work<D>,
+pub struct Job<D>(pub(super) Subject<Work<D>>);
+
+/// What a job is about. `T` is the work on a document, or its result.
+#[derive(Debug)]
+pub(super) enum Subject<T> {
+    Document(DocKey, T),
+    /// A peer's changes, whose creations the job checks.
+    Arrivals(Box<Arrivals>),
 }
 
-/// The kinds of job.
+/// The kinds of job on a document.
 #[derive(Debug)]
 pub(super) enum Work<D> {
     /// Brings a document's content up to its log.
@@ -40,18 +45,13 @@ pub(super) enum Work<D> {
     ReadKept(u64, Box<KeptReader>, Vec<(Bytes, Bytes)>),
     /// Compares what a read has returned with these stored rows.
     Scrub(Box<Reading>, Vec<(Bytes, Bytes)>),
-    /// Checks the creations among a peer's changes.
-    Check(Box<Arrivals>),
     /// Frees a large request, which takes as long as comparing it with the document.
     Drop(Edit, Box<Plan>),
 }
 
 /// The result of a [`Job`].
 #[derive(Debug)]
-pub struct Verdict<D> {
-    pub(super) key: DocKey,
-    pub(super) output: JobOutput<D>,
-}
+pub struct Verdict<D>(pub(super) Subject<JobOutput<D>>);
 
 /// The result of each kind of [`Work`].
 #[derive(Debug)]
@@ -64,7 +64,6 @@ pub(super) enum JobOutput<D> {
     Rebuilt(Box<Rebuild<D>>, Result<RebuildStep, NotRebuilt>),
     KeptRead(u64, KeptProgress),
     Scrubbed { differs: bool },
-    Checked(Box<Arrivals>),
     Dropped,
 }
 
@@ -73,38 +72,43 @@ impl<D: Document> Job<D> {
     #[must_use]
     #[inline(never)]
     pub fn run(self) -> Verdict<D> {
-        let output = match self.work {
-            Work::Update(update) => JobOutput::Updated(update.run()),
-            Work::DecodeLog(decode) => JobOutput::Decoded(decode.run::<D>()),
-            Work::History(mut listing) => {
-                let answer = listing.run::<D>();
-                JobOutput::History(listing, answer)
-            }
-            Work::Version(mut version) => {
-                let answer = version.run::<D>();
-                JobOutput::Version(version, answer)
-            }
-            Work::Trim(number, trimmer, rows) => JobOutput::Trimmed(number, trimmer.read(&rows)),
-            Work::Scrub(reading, rows) => JobOutput::Scrubbed { differs: reading.differs_from::<D>(&rows) },
-            Work::Check(mut arrivals) => {
+        Verdict(match self.0 {
+            Subject::Document(key, work) => Subject::Document(key, work.run()),
+            Subject::Arrivals(mut arrivals) => {
                 arrivals.check();
-                JobOutput::Checked(arrivals)
+                Subject::Arrivals(arrivals)
             }
-            Work::Drop(edit, plan) => {
-                drop((edit, plan));
-                JobOutput::Dropped
-            }
-            Work::ReadKept(number, reader, rows) => JobOutput::KeptRead(number, reader.run::<D>(rows)),
-            Work::Rebuild(mut rebuild, page) => {
-                let step = rebuild.run(&page);
-                JobOutput::Rebuilt(rebuild, step)
-            }
-        };
-        Verdict { key: self.key, output }
+        })
     }
 }
 
 impl<D: Document> Work<D> {
+    pub(super) fn run(self) -> JobOutput<D> {
+        match self {
+            Self::Update(update) => JobOutput::Updated(update.run()),
+            Self::DecodeLog(decode) => JobOutput::Decoded(decode.run::<D>()),
+            Self::History(mut listing) => {
+                let answer = listing.run::<D>();
+                JobOutput::History(listing, answer)
+            }
+            Self::Version(mut version) => {
+                let answer = version.run::<D>();
+                JobOutput::Version(version, answer)
+            }
+            Self::Trim(number, trimmer, rows) => JobOutput::Trimmed(number, trimmer.read(&rows)),
+            Self::Scrub(reading, rows) => JobOutput::Scrubbed { differs: reading.differs_from::<D>(&rows) },
+            Self::Drop(edit, plan) => {
+                drop((edit, plan));
+                JobOutput::Dropped
+            }
+            Self::ReadKept(number, reader, rows) => JobOutput::KeptRead(number, reader.run::<D>(rows)),
+            Self::Rebuild(mut rebuild, page) => {
+                let step = rebuild.run(&page);
+                JobOutput::Rebuilt(rebuild, step)
+            }
+        }
+    }
+
     /// Whether a handoff to another thread would cost more than the work.
     pub(super) fn is_small(&self) -> bool {
         match self {
@@ -112,12 +116,7 @@ impl<D: Document> Work<D> {
             Self::DecodeLog(decode) => decode.is_small(),
             Self::History(listing) => listing.is_small(),
             Self::Version(version) => version.is_small(),
-            Self::Trim(..)
-            | Self::Rebuild(..)
-            | Self::ReadKept(..)
-            | Self::Scrub(..)
-            | Self::Check(_)
-            | Self::Drop(..) => false,
+            Self::Trim(..) | Self::Rebuild(..) | Self::ReadKept(..) | Self::Scrub(..) | Self::Drop(..) => false,
         }
     }
 }

@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 
-use super::job::{Job, JobOutput, Verdict, Work};
+use super::job::{Job, JobOutput, Subject, Verdict, Work};
 use super::{Outgoing, Replica};
 use crate::api::{BatchId, EditError, Event, LoadId, ReadError, ReadId, ReadOptions, ReviewError};
 use crate::documents::{Document, DocumentId, scope_index};
@@ -22,7 +22,7 @@ use crate::replication::open::update::LoadedPage;
 use crate::replication::readers::serve::LoadedRows;
 use crate::replication::recovery::kept::KeptProgress;
 use crate::replication::recovery::rebuild::{NotRebuilt, OldPage, Rebuild, RebuildStep};
-use crate::replication::store::batch::{Completion, Flush, RecordRemoval};
+use crate::replication::store::batch::{Completion, Flush, Origin, RecordRemoval};
 use crate::replication::store::meta::{TRIMMED, document_in, meta_removal};
 use crate::replication::store::outbox::{DurableEdit, Effect, LoadPurpose};
 use crate::replication::store::records::{
@@ -41,15 +41,24 @@ struct DiscardedRead {
     options: ReadOptions,
 }
 
+/// A change that has become durable, with the record that it has given its document.
+pub(super) struct DurableChange {
+    pub(super) key: DocKey,
+    pub(super) record: DocumentRecord,
+    /// The change, if this node must push it.
+    pub(super) authored: Option<Bytes>,
+    pub(super) origin: Origin,
+}
+
 /// What the completions of durable batches leave to do, once the index has caught up with all of them.
 #[derive(Default)]
 pub(super) struct FollowUps {
     /// The documents to advance.
-    pub(super) woken: Vec<DocKey>,
+    woken: Vec<DocKey>,
     /// The changes to push.
-    pub(super) authored: Vec<(DocumentId, Bytes)>,
+    authored: Vec<(DocumentId, Bytes)>,
     /// How many changes of other nodes each scope has got.
-    pub(super) received: [u64; 2],
+    received: [u64; 2],
     /// The edits to answer.
     edits: Vec<DurableEdit>,
 }
@@ -112,21 +121,10 @@ impl<D: Document> Replica<D> {
         match done {
             Completion::Node => self.start(now, stats),
             Completion::Update { key, record, authored, origin } => {
-                if let Some(chunk) = authored {
-                    stats.changes_authored += 1;
-                    follow_ups.authored.push((record.id.clone(), chunk));
-                } else {
-                    stats.changes_received += 1;
-                    follow_ups.received[scope_index(record.id.scope())] += 1;
-                }
-
                 let is_reported = !only_announces_expiry(&key, &record, next);
-                cx.store.on_updated(key, *record, origin, now);
+                self.on_durable(DurableChange { key, record: *record, authored, origin }, follow_ups, now, stats);
                 if is_reported {
-                    cx.store.report_change(&key);
-                }
-                if cx.open.on_updated(cx.store, &key) {
-                    follow_ups.woken.push(key);
+                    self.store.report_change(&key);
                 }
             }
             Completion::Created { documents, origin } => self.on_created(documents, origin, follow_ups, now, stats),
@@ -161,6 +159,28 @@ impl<D: Document> Replica<D> {
                 recovery.healing.on_saved(&mut cx, key);
                 follow_ups.woken.push(key);
             }
+        }
+    }
+
+    /// Enters a change into the index, and notes what follows from it.
+    pub(super) fn on_durable(
+        &mut self,
+        DurableChange { key, record, authored, origin }: DurableChange,
+        follow_ups: &mut FollowUps,
+        now: Instant,
+        stats: &mut Stats,
+    ) {
+        if let Some(chunk) = authored {
+            stats.changes_authored += 1;
+            follow_ups.authored.push((record.id.clone(), chunk));
+        } else {
+            stats.changes_received += 1;
+            follow_ups.received[scope_index(record.id.scope())] += 1;
+        }
+
+        self.store.on_updated(key, record, origin, now);
+        if self.open.on_updated(&self.store, &key) {
+            follow_ups.woken.push(key);
         }
     }
 
@@ -414,11 +434,8 @@ impl<D: Document> Replica<D> {
             // Without its rows, the log is unusable, and the entry is listed.
             LoadPurpose::Kept(key, number) => {
                 self.recovery.unplaced.on_log_loaded(load, number);
-                self.handle_verdict(
-                    Verdict { key, output: JobOutput::KeptRead(number, KeptProgress::Unusable) },
-                    now,
-                    stats,
-                );
+                self.on_output(key, JobOutput::KeptRead(number, KeptProgress::Unusable), stats);
+                self.advance(key, now, stats);
             }
             LoadPurpose::Scrub => self.recovery.scrub.skip(),
         }
@@ -429,35 +446,40 @@ impl<D: Document> Replica<D> {
         if let Work::Update(update) = &mut work
             && let Some(updated) = update.run_if_quick()
         {
-            self.on_verdict(Verdict { key, output: JobOutput::Updated(updated) }, stats);
+            self.on_output(key, JobOutput::Updated(updated), stats);
         } else if work.is_small() {
-            self.on_verdict(Job { key, work }.run(), stats);
+            self.on_output(key, work.run(), stats);
         } else {
             self.hand_off(key, work);
         }
     }
 
-    /// Queues a job for the driver, after the effects that have arisen so far.
+    /// Queues a job on a document for the driver.
     pub(super) fn hand_off(&mut self, key: DocKey, work: Work<D>) {
+        self.queue_job(Job(Subject::Document(key, work)));
+    }
+
+    /// Queues a job for the driver, after the effects that have arisen so far.
+    pub(super) fn queue_job(&mut self, job: Job<D>) {
         while let Some(effect) = self.store.outbox.poll_effect() {
             self.outgoing.push_back(Outgoing::Effect(effect));
         }
-        self.outgoing.push_back(Outgoing::Job(Job { key, work }));
+        self.outgoing.push_back(Outgoing::Job(job));
     }
 
-    /// Takes the result of a job that the driver has run, and advances its document.
-    pub(crate) fn handle_verdict(&mut self, verdict: Verdict<D>, now: Instant, stats: &mut Stats) {
-        if let JobOutput::Checked(arrivals) = verdict.output {
-            return self.store_arrivals(*arrivals, now, stats);
+    /// Takes the result of a job that the driver has run, and advances its documents.
+    pub(crate) fn handle_verdict(&mut self, Verdict(subject): Verdict<D>, now: Instant, stats: &mut Stats) {
+        match subject {
+            Subject::Document(key, output) => {
+                self.on_output(key, output, stats);
+                planted!(self.store.faults(), VerdictWakesNobody, return);
+                self.advance(key, now, stats);
+            }
+            Subject::Arrivals(arrivals) => self.store_arrivals(*arrivals, now, stats),
         }
-
-        let key = verdict.key;
-        self.on_verdict(verdict, stats);
-        planted!(self.store.faults(), VerdictWakesNobody, return);
-        self.advance(key, now, stats);
     }
 
-    fn on_verdict(&mut self, Verdict { key, output }: Verdict<D>, stats: &mut Stats) {
+    fn on_output(&mut self, key: DocKey, output: JobOutput<D>, stats: &mut Stats) {
         match output {
             JobOutput::Decoded(decoded) => match self.open.on_log_decoded(&mut self.store, key, decoded) {
                 Ok(Some(update)) => self.run_job(key, Work::Update(update), stats),
@@ -479,7 +501,6 @@ impl<D: Document> Replica<D> {
             JobOutput::Trimmed(number, trimmer) => {
                 self.retained.on_trim_page(&mut self.store, &mut self.open, number, trimmer, stats);
             }
-            JobOutput::Checked(_) => unreachable!("only the driver runs this job"),
             JobOutput::Dropped => {}
             JobOutput::Rebuilt(rebuild, step) => self.on_rebuilt(key, rebuild, step, stats),
             JobOutput::KeptRead(number, progress) => {

@@ -23,13 +23,12 @@ use crate::time::Instant;
 /// Where the value that goes with a change can come from.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ValueSource {
-    /// No value is stored. More changes of the same edit or replay may follow, or the content lacks this one.
+    /// No value is stored. More changes of the same edit or replay may follow, the content lacks this change, or it is
+    /// a peer's and has had no trial.
     Nowhere,
     /// The document's content, which ends with this local change. If the document `is_recent`, it was pushed a moment
     /// ago and will probably change again, so only a smaller value is worth storing.
     Content { is_recent: bool },
-    /// No value is stored either, because the change is a peer's and has had no trial.
-    Change,
 }
 
 impl<D: Document> Replica<D> {
@@ -87,9 +86,8 @@ impl<D: Document> Replica<D> {
         }
 
         match source {
-            ValueSource::Nowhere => None,
             ValueSource::Content { is_recent } => self.open.value_after_edit(key, chunk, is_recent, stats),
-            ValueSource::Change => {
+            ValueSource::Nowhere => {
                 planted!(self.store.faults(), StaleValue, return self.open.render(key, usize::MAX, stats));
                 planted!(self.store.faults(), UnverifiedValue, return self.unverified_value(key, chunk));
                 None

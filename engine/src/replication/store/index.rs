@@ -412,7 +412,7 @@ impl Index {
         let end = [after_prefix.as_deref(), before.map(str::as_bytes)].into_iter().flatten().min();
         self.catalog
             .names_below(collection, end)
-            .take_while(|entry| entry.name.as_bytes().starts_with(prefix.as_bytes()))
+            .take_while(|entry| prefix.is_empty() || entry.name.as_bytes().starts_with(prefix.as_bytes()))
             .filter_map(|entry| self.summarise(entry))
             .take(limit)
             .collect()
@@ -438,12 +438,11 @@ impl Index {
         changes
     }
 
-    /// The live documents with several changes among the first `limit` updates after `sequence`. Also returns the
-    /// position of the last of those updates, if there are that many.
-    pub(crate) fn edited_since(&self, sequence: u64, limit: usize) -> (Vec<Summary>, Option<u64>) {
+    /// See [`Engine::edited_since`](crate::Engine::edited_since).
+    pub(crate) fn edited_since(&self, sequence: u64, all_until: u64, limit: usize) -> (Vec<Summary>, Option<u64>) {
         let mut edited = Vec::new();
         for (count, entry) in (1..).zip(self.catalog.sequences_after(sequence)) {
-            if !entry.deleted && entry.changes > 1 {
+            if !entry.deleted && (entry.changes > 1 || entry.sequence <= all_until) {
                 edited.extend(self.summarise(entry));
             }
             if count == limit {

@@ -67,8 +67,9 @@ pub struct ValueView<'a> {
     pub json: &'a [u8],
     /// See [`StoredValue::is_conflict_free`].
     pub is_conflict_free: bool,
+    /// See [`StoredValue::modified`].
+    pub modified: Wall,
     heads: &'a [[u8; 32]],
-    modified: Wall,
     expires: bool,
 }
 
@@ -91,8 +92,16 @@ impl<'a> ValueView<'a> {
     #[must_use]
     pub fn to_stored(&self, json: Bytes) -> StoredValue {
         let Self { sequence, is_conflict_free, modified, expires, .. } = *self;
-        let heads: SmallVec<ChangeHash, 2> = self.heads.iter().copied().map(ChangeHash).collect();
-        StoredValue { etag: etag(&heads), sequence, modified, json, is_conflict_free, expires }
+        StoredValue { etag: self.etag(), sequence, modified, json, is_conflict_free, expires }
+    }
+
+    /// See [`StoredValue::etag`].
+    #[must_use]
+    pub fn etag(&self) -> Etag {
+        match self.heads {
+            [only] => etag(&[ChangeHash(*only)]),
+            heads => etag(&heads.iter().copied().map(ChangeHash).collect::<Vec<_>>()),
+        }
     }
 }
 

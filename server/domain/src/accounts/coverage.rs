@@ -31,6 +31,11 @@ impl KeySet {
     /// Whether the set has `key`, and with it every key that starts with `key`.
     #[must_use]
     pub fn contains(&self, key: &str) -> bool {
+        // Comparing with an empty string is slow: `memcmp` then reads, under a mask, from an address without memory.
+        if self.is_all() {
+            return true;
+        }
+
         // The ranges do not overlap, so only the last prefix up to `key` can match.
         let following = self.0.partition_point(|prefix| prefix.as_str() <= key);
         self.0[..following].last().is_some_and(|prefix| key.starts_with(prefix))
@@ -39,7 +44,7 @@ impl KeySet {
     /// Whether the set has every key.
     #[must_use]
     pub fn is_all(&self) -> bool {
-        self.contains("")
+        self.0.first().is_some_and(String::is_empty)
     }
 
     /// Whether the set has no key.

@@ -710,7 +710,7 @@ impl Feed {
     /// Whether the query asks for the document, and the caller may read it.
     fn is_in_view(&self, id: &DocumentId) -> bool {
         self.query.collection.as_deref().is_none_or(|name| name == id.collection())
-            && id.key().starts_with(&self.query.prefix)
+            && (self.query.prefix.is_empty() || id.key().starts_with(&self.query.prefix))
             && self.window.as_ref().is_none_or(|window| window.scope() == id.scope())
             && self.access.may_read(id)
     }

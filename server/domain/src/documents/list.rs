@@ -9,9 +9,10 @@
 //! A *walk* iterates over a range, and takes *names* from the engine: the summaries of documents, without their values.
 //! A *scan* walks a range to count or sort its matches. An *entry* is the JSON of one document in a page.
 
+mod batches;
 mod by_key;
 mod count;
-mod export;
+mod form;
 mod ordered;
 mod plan;
 mod scan;
@@ -34,7 +35,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 pub use self::by_key::Page;
-pub use self::export::ExportPage;
+use self::form::PageForm;
 use self::scan::{Ranking, Scanned, scan};
 pub use self::visible::{VisibleCollection, collections};
 pub use self::walk::named;
@@ -130,15 +131,27 @@ pub async fn export(
     (scope, collection): (Scope, String),
     prefix: &str,
     after: Option<String>,
-) -> Result<ExportPage, DocumentError> {
+) -> Result<PageJson, DocumentError> {
     holdings.ensure_collection(&scope, &collection, false).await?;
     let handle = holdings.handle();
 
-    let format = LineFormat::new(&scope, &collection);
+    let form = PageForm::Export(LineFormat::new(&scope, &collection));
     let readable = access.readable_keys(&collection).intersection(&KeySet::starting_with(prefix));
     let caveats = Caveats::new(handle, scope.clone(), Vec::new()).await?;
-    let ranges = split(&KeyRange::new(scope, collection, false), &readable, &[]);
-    Ok(ExportPage::new(handle, format, ranges, after, caveats))
+    let range = Arc::new(KeyRange::new(scope, collection, false));
+    let ranges = split(&range, &readable, &[]);
+
+    // Only its size in bytes ends the page.
+    let listing = Listing {
+        range,
+        filter: None,
+        projection: None,
+        with_values: true,
+        with_count: false,
+        limit: usize::MAX,
+        caveats,
+    };
+    Page::begin(handle, listing, form, ranges, after, Scanned::default()).await
 }
 
 /// The query of a feed with `limit`, which follows the first matches in an order.
@@ -244,6 +257,11 @@ impl Listing {
     /// Whether a document must be read to tell if it is listed.
     fn is_selective(&self) -> bool {
         self.filter.is_some() || self.range.has_conflicts
+    }
+
+    /// Whether the page has every document of the range, with its whole value.
+    fn shows_all_whole(&self) -> bool {
+        self.with_values && !self.is_selective() && self.projection.is_none() && self.range.explicit_keys().is_none()
     }
 
     fn parse_if_matching(&self, json: &[u8]) -> Result<Option<Value>, DocumentError> {

@@ -31,6 +31,7 @@ mod rounds;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use knot_engine::PutAll;
 use knot_engine::documents::DocumentId;
 use knot_node::handle::Stopped;
 use knot_schema::Violation;
@@ -40,6 +41,7 @@ use self::ledger::Ledger;
 pub use self::ledger::Used;
 use self::locks::DocumentLocks;
 pub(crate) use self::locks::{Growth, WriteGuard};
+use self::result::QUICK_STEPS_MAX;
 use super::error::DocumentError;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::{Access, AccountError, Area, Caller, Permission, Quota, Refusal};
@@ -152,6 +154,34 @@ impl Rules {
             Some(_) | None => 0,
         };
         WriteGuard::new(&self.ledger, &self.locks, documents, record_bytes).await
+    }
+
+    /// Locks the documents of a group of PUTs that certainly break no rule. `None` leaves the group to the rounds.
+    ///
+    /// A valid value is allowed whatever it replaces, so this reads no document. The locks keep it from arriving between
+    /// the check of a patch and that patch.
+    pub(super) async fn lock_if_valid(&self, by: &Access, puts: &PutAll) -> Result<Option<WriteGuard>, Stopped> {
+        let creations = &puts.creations;
+        // A quota counts the difference to the present value.
+        if creations.ids().any(|id| !by.quotas_of(id).is_empty()) {
+            return Ok(None);
+        }
+
+        let Some(first) = creations.ids().next() else { return Ok(None) };
+        let schema = match self.collections.compiled_schema(first.collection()).await? {
+            None => return Ok(Some(WriteGuard::default())),
+            // An unreachable peer must keep nothing locked.
+            Some(Ok(schema)) if puts.replicas == 0 => schema,
+            Some(_) => return Ok(None),
+        };
+
+        for value in creations.values() {
+            if schema.check(&value, QUICK_STEPS_MAX).first().is_some() {
+                return Ok(None);
+            }
+            tokio::task::consume_budget().await;
+        }
+        Ok(Some(WriteGuard::from_documents(&self.locks, creations.ids().collect()).await))
     }
 
     /// Runs a long check on a thread that may block. At most [`JOBS_MAX`] run at once.

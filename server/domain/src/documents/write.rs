@@ -20,7 +20,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit, Horizon, IdempotencyKey, Scope, Ttl};
 use knot_engine::transfer::{StoredDocument, Transfer};
-use knot_engine::{EditBase, EditError, EditOptions, EditRequest, Edited, EtagMatch, Precondition, PutAll};
+use knot_engine::{EditBase, EditError, EditOptions, EditRequest, Edited, PutAll};
 use knot_formats::import::Counts;
 use knot_formats::names::is_addressable;
 use knot_node::handle::{CausalContext, GroupOutcomes, Handle, Stopped, Submission};
@@ -30,6 +30,7 @@ use super::dry_run::DryRun;
 use super::error::DocumentError;
 use super::holdings::{Holdings, Upstream};
 use super::missed_deletes::KeyedDelete;
+use super::rules::WriteGuard;
 use super::{DocumentWriter, large};
 use crate::accounts::{Access, Caller, OWN_COLLECTIONS};
 use crate::audit::EntryLifetime;
@@ -163,21 +164,14 @@ impl DocumentWriter {
     ) -> Result<Outcomes, DocumentError> {
         let mut refusals = Vec::with_capacity(requests.len());
         requests.retain(|request| {
-            let refusal = Self::admit(by, request, &options.mode).err();
+            let refusal = Self::admit(by, &request.document, request.edit == Edit::Delete, &options.mode).err();
             let is_admitted = refusal.is_none();
             refusals.push(refusal);
             is_admitted
         });
 
-        for request in &requests {
-            self.holdings.ensure_document(&request.document, true).await?;
-        }
-        if options.needs_settings()
-            && let Some(request) = requests.iter().find(|request| request.edit != Edit::Delete)
-            && self.collections.are_damaged(request.document.collection()).await?
-        {
-            return Err(DocumentError::SettingsDamaged);
-        }
+        let needs_settings = options.needs_settings() && requests.iter().any(|request| request.edit != Edit::Delete);
+        self.ensure_writable(requests.iter().map(document_of), needs_settings).await?;
 
         if !matches!(options.mode, Mode::Backup) && self.has_rules(by, &requests).await? {
             let outcomes = Box::pin(self.write_in_rounds(by, requests, options)).await?;
@@ -205,21 +199,16 @@ impl DocumentWriter {
         bytes: usize,
         deadline: Deadline,
     ) -> Result<Outcomes, DocumentError> {
-        let Some(first) = puts.creations.ids().next().cloned() else { return Ok(ready(Ok(Vec::new())).boxed()) };
-        if !self.is_unrestricted(by, &first, &puts).await? {
-            let PutAll { ref mut creations, only_creates, replicas, timeout } = puts;
-            let precondition = Precondition { if_match: None, if_none_match: only_creates.then_some(EtagMatch::Any) };
-            let requests = (0..creations.len()).map(|index| {
-                let (document, edit) = creations.take_edit(index);
-                EditRequest { document, edit, precondition: precondition.clone(), replicas, timeout }
-            });
-            let options = WriteOptions { mode: Mode::Bulk { bytes }, deadline, ..WriteOptions::default() };
-            return self.write_all(by, requests.collect(), options).await;
-        }
+        let mode = Mode::Bulk { bytes };
+        let Some(guard) = self.admit_group(by, &puts, &mode).await? else {
+            let requests = (0..puts.creations.len()).map(|index| puts.take_request(index)).collect();
+            return self.write_all(by, requests, WriteOptions { mode, deadline, ..WriteOptions::default() }).await;
+        };
 
         let mut options = EditOptions::by(by.caller().editor());
-        options.ttl = self.ttl_for(deadline, Some(first.collection())).await?;
-        let outcomes = self.holdings.handle().put_group(options, puts, bytes).await?;
+        let collection = puts.creations.ids().next().map(DocumentId::collection);
+        options.ttl = self.ttl_for(deadline, collection).await?;
+        let outcomes = self.holdings.handle().put_group(options, puts, bytes, Box::new(guard)).await?;
         Ok(Box::pin(async move {
             Ok(outcomes.await?.into_iter().map(|edited| Ok(Written { edited: edited?, total: None })).collect())
         }))
@@ -240,28 +229,51 @@ impl DocumentWriter {
 
 impl DocumentWriter {
     /// The rules that can refuse one edit. The engine checks the limits of the result.
-    fn admit(by: &Access, request: &EditRequest, mode: &Mode<'_>) -> Result<(), DocumentError> {
-        let id = &request.document;
+    fn admit(by: &Access, id: &DocumentId, is_delete: bool, mode: &Mode<'_>) -> Result<(), DocumentError> {
         check_right(by, id)?;
         // Earlier releases took such names, so the document can still be deleted and restored.
-        if !is_addressable(id) && request.edit != Edit::Delete && !matches!(mode, Mode::Restore | Mode::Backup) {
+        if !is_addressable(id) && !is_delete && !matches!(mode, Mode::Restore | Mode::Backup) {
             return Err(DocumentError::Unaddressable);
         }
         Ok(())
     }
 
-    /// Whether [`DocumentWriter::write_all`] would pass all of these PUTs straight to the engine. `first` is the first.
-    async fn is_unrestricted(&self, by: &Access, first: &DocumentId, puts: &PutAll) -> Result<bool, DocumentError> {
-        let is_admitted =
-            |id: &DocumentId| check_right(by, id).is_ok() && is_addressable(id) && by.quotas_of(id).is_empty();
-        if self.holdings.is_leaf() || !puts.creations.ids().all(is_admitted) {
-            return Ok(false);
+    /// The conditions that fail all edits of a request. The documents are in one collection.
+    async fn ensure_writable(
+        &self,
+        ids: impl Iterator<Item = &DocumentId>,
+        needs_settings: bool,
+    ) -> Result<(), DocumentError> {
+        let mut collection = None;
+        for id in ids {
+            self.holdings.ensure_document(id, true).await?;
+            collection = Some(id.collection());
         }
 
-        self.holdings.ensure_document(first, true).await?;
-        let collection = first.collection();
-        Ok(!self.collections.are_damaged(collection).await?
-            && self.collections.compiled_schema(collection).await?.is_none())
+        if needs_settings
+            && let Some(collection) = collection
+            && self.collections.are_damaged(collection).await?
+        {
+            return Err(DocumentError::SettingsDamaged);
+        }
+        Ok(())
+    }
+
+    /// Takes prepared PUTs through the checks of [`DocumentWriter::write_all`]. Returns `None` unless all of them pass,
+    /// and can go to the engine as they are.
+    async fn admit_group(
+        &self,
+        by: &Access,
+        puts: &PutAll,
+        mode: &Mode<'_>,
+    ) -> Result<Option<WriteGuard>, DocumentError> {
+        // Only `perform` can wait for a leaf's cluster.
+        if self.holdings.is_leaf() || puts.creations.ids().any(|id| Self::admit(by, id, false, mode).is_err()) {
+            return Ok(None);
+        }
+
+        self.ensure_writable(puts.creations.ids(), true).await?;
+        Ok(self.rules.lock_if_valid(by, puts).await?)
     }
 
     /// The time to live of a write to this collection.
@@ -424,6 +436,11 @@ impl Action {
             Self::Delete => by.session().is_some() || by.user().is_some(),
         }
     }
+}
+
+/// A closure in the place of this function would keep the future that holds it from being `Send`.
+const fn document_of(request: &EditRequest) -> &DocumentId {
+    &request.document
 }
 
 /// Gives each edit of a request its refusal, or else the next outcome of the `admitted` edits.

@@ -1,10 +1,12 @@
 //! The edits that the engine has taken and not yet answered.
 
-use std::collections::{BTreeMap, HashMap};
+use std::any::Any;
+use std::collections::BTreeMap;
 
 use knot_engine::causal::CausalToken;
 use knot_engine::documents::{DocumentId, Edit, Editor};
 use knot_engine::{EditError, EditId, EditOptions, EditRequest, Edited, Instant, Wall};
+use rustc_hash::FxHashMap;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::handle::{EditAnswer, EditGroup, GroupEdits, IssuedToken, ServerEngine, SingleEdit};
@@ -14,12 +16,10 @@ type Outcome = Result<Edited, EditError>;
 /// Remembers where the outcome of each edit goes. The engine's limits bound its size.
 #[derive(Debug, Default)]
 pub(super) struct PendingEdits {
-    waiters: HashMap<EditId, Waiter>,
+    waiters: FxHashMap<EditId, Waiter>,
     /// The deletes that are on their first attempt.
-    deletes: HashMap<EditId, SubmittedEdit>,
+    deletes: FxHashMap<EditId, SubmittedEdit>,
     groups: BTreeMap<u64, OpenGroup>,
-    /// The groups of PUTs, by the id of their first edit. Their edits have consecutive ids, and no waiters.
-    puts: BTreeMap<u64, u64>,
     last_group: u64,
     /// The number of waiters after the latest edit began.
     depth: usize,
@@ -39,7 +39,7 @@ enum Waiter {
     /// An edit that came through the queue of commands, in order with reads.
     Command(oneshot::Sender<Outcome>),
     /// An application's edit, with the causal token to extend if the client has one.
-    Single(oneshot::Sender<EditAnswer>, Option<(DocumentId, CausalToken)>),
+    Single(oneshot::Sender<EditAnswer>, Option<Box<(DocumentId, CausalToken)>>),
     InGroup {
         group: u64,
         position: usize,
@@ -53,12 +53,13 @@ struct OpenGroup {
     unanswered: usize,
     /// The group's share of the limit on bulk edits in flight. Dropping it lets the next group in.
     _room: OwnedSemaphorePermit,
+    _locks: Option<Box<dyn Any + Send>>,
     answer: oneshot::Sender<Vec<Outcome>>,
 }
 
 impl PendingEdits {
     pub(super) fn is_empty(&self) -> bool {
-        self.waiters.is_empty() && self.puts.is_empty()
+        self.waiters.is_empty()
     }
 
     /// Whether one of the last two edits overlapped another, so that more are probably on their way.
@@ -81,7 +82,7 @@ impl PendingEdits {
 
     pub(super) fn handle_single(&mut self, edit: SingleEdit, engine: &mut ServerEngine, wall: Wall, now: Instant) {
         let SingleEdit { request, options, token, answer } = edit;
-        let waiter = Waiter::Single(answer, token.map(|token| (request.document.clone(), token)));
+        let waiter = Waiter::Single(answer, token.map(|token| Box::new((request.document.clone(), token))));
         self.submit(SubmittedEdit { request, options, wall }, waiter, engine, now);
     }
 
@@ -95,25 +96,31 @@ impl PendingEdits {
 
         self.last_group += 1;
         let group = self.last_group;
-        self.groups.insert(group, OpenGroup { outcomes: vec![None; unanswered], unanswered, _room: room, answer });
-        match edits {
-            GroupEdits::Puts(puts) => {
-                self.puts.insert(engine.put_all(puts, &options, wall, now).0, group);
-                self.record_depth();
+        let locks = match edits {
+            GroupEdits::Puts(puts, locks) => {
+                let EditId(first) = engine.put_all(puts, &options, wall, now);
+                for (id, position) in (first..).zip(0..unanswered) {
+                    self.add_waiter(EditId(id), Waiter::InGroup { group, position });
+                }
+                Some(locks)
             }
             GroupEdits::Requests(requests) => {
                 for (position, request) in requests.into_iter().enumerate() {
                     let edit = SubmittedEdit { request, options: options.clone(), wall };
                     self.submit(edit, Waiter::InGroup { group, position }, engine, now);
                 }
+                None
             }
-        }
+        };
+
+        let outcomes = vec![None; unanswered];
+        self.groups.insert(group, OpenGroup { outcomes, unanswered, _room: room, _locks: locks, answer });
     }
 
     pub(super) fn handle_outcome(&mut self, id: EditId, outcome: Outcome, engine: &mut ServerEngine, now: Instant) {
         // The new value of a counter, if the edit has asked for it.
         let total = engine.take_total(id);
-        let Some(waiter) = self.waiters.remove(&id) else { return self.on_put_outcome(id, outcome) };
+        let Some(waiter) = self.waiters.remove(&id) else { return };
 
         // The store opens its reserve to deletes only by refusing a commit. That commit may have held this delete.
         if let Some(SubmittedEdit { request, options, wall }) = self.deletes.remove(&id)
@@ -128,7 +135,7 @@ impl PendingEdits {
                 let _ = answer.send(outcome);
             }
             Waiter::Single(answer, token) => {
-                let token = match (token, &outcome) {
+                let token = match (token.map(|boxed| *boxed), &outcome) {
                     (Some((document, token)), Ok(edited)) => issue_token(token, &document, edited, engine, now),
                     (None, _) | (_, Err(_)) => None,
                 };
@@ -136,20 +143,6 @@ impl PendingEdits {
             }
             Waiter::InGroup { group, position } => self.on_group_outcome(group, position, outcome),
         }
-    }
-
-    fn on_put_outcome(&mut self, EditId(id): EditId, outcome: Outcome) {
-        let Some((&first, &group)) = self.puts.range(..=id).next_back() else { return };
-        let Some(OpenGroup { outcomes, unanswered, .. }) = self.groups.get(&group) else { return };
-        // An edit that another caller has passed to the engine has a later id.
-        let Some(position) = usize::try_from(id - first).ok().filter(|position| *position < outcomes.len()) else {
-            return;
-        };
-
-        if *unanswered == 1 {
-            self.puts.remove(&first);
-        }
-        self.on_group_outcome(group, position, outcome);
     }
 
     fn on_group_outcome(&mut self, group: u64, position: usize, outcome: Outcome) {
@@ -171,12 +164,12 @@ impl PendingEdits {
             self.deletes.insert(id, delete);
         }
 
-        self.waiters.insert(id, waiter);
-        self.record_depth();
+        self.add_waiter(id, waiter);
     }
 
-    fn record_depth(&mut self) {
-        self.previous_depth = std::mem::replace(&mut self.depth, self.waiters.len() + self.puts.len());
+    fn add_waiter(&mut self, id: EditId, waiter: Waiter) {
+        self.waiters.insert(id, waiter);
+        self.previous_depth = std::mem::replace(&mut self.depth, self.waiters.len());
     }
 }
 

@@ -113,9 +113,8 @@ impl<'a> Backfill<'a> {
             while cursor < until && self.values.has_spare_room() {
                 let begun = Instant::now();
                 let Some((mut page, last)) = self.read_page(cursor).await? else { break };
-                page.retain(|summary| summary.sequence <= until);
                 let page_end = last.map_or(until, |last| last.min(until));
-                page.retain(|summary| self.needs_value(summary));
+                page.retain(|summary| summary.sequence <= until && self.values.lacks(&summary.id));
                 sleep(begun.elapsed() * REST_FACTOR).await;
 
                 let is_complete = self.fill(page, &mut last_sample).await?;
@@ -130,31 +129,12 @@ impl<'a> Backfill<'a> {
     /// The next updates after `cursor` that may need a value, and the position of the page's end if more can follow.
     /// Returns `None` while the disk is full.
     async fn read_page(&self, cursor: u64) -> Result<Option<(Vec<Summary>, Option<u64>)>, Stopped> {
-        let takes_creations = self.is_settled(cursor + 1);
+        // Few creations lack their value, such as large ones and those of leaves. The first read stores it.
+        let settled = self.settled.load(Ordering::Relaxed);
         let read = move |engine: &ServerEngine, _| {
-            if engine.is_disk_full() {
-                return None;
-            }
-            if !takes_creations {
-                return Some(engine.edited_since(cursor, PAGE));
-            }
-
-            let page = engine.changes_since(cursor, PAGE);
-            let last = page.get(PAGE - 1).map(|last| last.sequence);
-            Some((page, last))
+            (!engine.is_disk_full()).then(|| engine.edited_since(cursor, settled, PAGE))
         };
         self.handle.query(read).await
-    }
-
-    /// Whether the scan should load this document to store its value.
-    fn needs_value(&self, summary: &Summary) -> bool {
-        if summary.deleted {
-            return false;
-        }
-
-        // Few creations lack their value, such as large ones and those of leaves. The first read stores it.
-        let is_due = summary.changes > 1 || self.is_settled(summary.sequence);
-        is_due && self.values.lacks(&summary.id)
     }
 
     /// Loads the documents and stores their values. Returns false if some are worth another attempt.

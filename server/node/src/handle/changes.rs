@@ -130,7 +130,7 @@ impl ChangeStream {
         self.live = self.live.resubscribe();
         let cursor = self.cursor;
         let read = move |engine: &ServerEngine, _| {
-            let (changes, last) = engine.edited_since(cursor, limit);
+            let (changes, last) = engine.edited_since(cursor, 0, limit);
             (ChangePage::new(engine, cursor, changes, last.is_some()), last)
         };
 

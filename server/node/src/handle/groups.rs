@@ -6,6 +6,7 @@
 //! A *group* is several edits that the driver takes at once. The *window* is a semaphore, and its permits are *slots*.
 //! For example, a group of 128 small edits that wait only for the disk takes 1,024 of the 8,192 slots.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -51,29 +52,29 @@ pub(crate) struct EditGroup {
 #[derive(Debug)]
 pub(crate) enum GroupEdits {
     Requests(Vec<EditRequest>),
-    /// PUTs of small documents, prepared for the case that they are new.
-    Puts(PutAll),
+    /// PUTs of small documents, prepared for the case that they are new, and the caller's locks on them.
+    Puts(PutAll, Box<dyn Any + Send>),
 }
 
 impl GroupEdits {
     pub(crate) const fn len(&self) -> usize {
         match self {
             Self::Requests(requests) => requests.len(),
-            Self::Puts(puts) => puts.creations.len(),
+            Self::Puts(puts, _) => puts.creations.len(),
         }
     }
 
     fn documents(&self) -> Vec<&DocumentId> {
         match self {
             Self::Requests(requests) => requests.iter().map(|request| &request.document).collect(),
-            Self::Puts(puts) => puts.creations.ids().collect(),
+            Self::Puts(puts, _) => puts.creations.ids().collect(),
         }
     }
 
     fn waits_for_replicas(&self) -> bool {
         match self {
             Self::Requests(requests) => requests.iter().any(|request| request.replicas > 0),
-            Self::Puts(puts) => puts.replicas > 0,
+            Self::Puts(puts, _) => puts.replicas > 0,
         }
     }
 }
@@ -122,7 +123,7 @@ impl BulkWindow {
 fn local_slots(edits: &GroupEdits, bytes: usize) -> usize {
     let slots = match edits {
         GroupEdits::Requests(requests) => requests.len() * LOCAL_SLOTS,
-        GroupEdits::Puts(PutAll { creations, .. }) => {
+        GroupEdits::Puts(PutAll { creations, .. }, _) => {
             let differing = creations.count_differing();
             differing * LOCAL_SLOTS + (creations.len() - differing) * CREATION_SLOTS
         }

@@ -116,15 +116,15 @@ impl StoredValues {
         channels.with_storage(move |_| values.look_up(&ids, true)).await
     }
 
-    /// Passes the JSON of the first of `places` to `visit`, until that breaks or a value is missing. It may block.
-    pub(super) fn serve_while(&self, places: &[Place], mut visit: impl FnMut(&[u8]) -> ControlFlow<()>) {
+    /// Passes the values of the first of `places` to `visit`, until that breaks or a value is missing. It may block.
+    pub(super) fn serve_while(&self, places: &[Place], mut visit: impl FnMut(&ValueView<'_>) -> ControlFlow<()>) {
         let Some(source) = self.source() else { return };
 
         let mut served = 0;
         source.visit(places, true, |_, value| {
             let Some(value) = value else { return ControlFlow::Break(()) };
             served += 1;
-            visit(value.json)
+            visit(&value)
         });
         self.served.fetch_add(served, Ordering::Relaxed);
     }

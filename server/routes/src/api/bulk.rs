@@ -98,11 +98,11 @@ struct Upload {
     target: Target,
     deadline: Deadline,
     parser: Parser,
-    /// The value of the latest envelope. All of them reuse its memory.
+    /// A buffer for the document of the current line.
     flat: Flat,
     has_records: bool,
     dry_run: DryRun,
-    /// Starts the response.
+    /// Notifying it starts the response.
     respond: Arc<Notify>,
 }
 

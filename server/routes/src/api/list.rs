@@ -36,10 +36,7 @@ pub async fn list(
     let request = ListRequest { scope, collection, query, conditions, keys };
     let Listed { json, index } = list::list(api.documents.holdings(), &api.indexes, &access, request).await?;
 
-    let mut response = json_response(match json {
-        PageJson::Whole(json) => json.into(),
-        PageJson::Streamed(page) => Body::from_stream(stream::unfold(page, Page::next).map(Ok::<_, Infallible>)),
-    });
+    let mut response = json_response(body_of(json));
     if let Some(field) = index.and_then(|field| HeaderValue::try_from(path::encode(&field)).ok()) {
         response.headers_mut().insert(INDEX_HEADER, field);
     }
@@ -57,14 +54,15 @@ struct ExportQuery {
 
 async fn export(api: &Api, access: &Access, uri: &Uri) -> Result<Response, ApiError> {
     let ExportQuery { prefix, after } = query::parse(uri)?;
-    let mut page =
-        list::export(api.documents.holdings(), access, path::collection(uri.path())?, &prefix, after).await?;
+    let page = list::export(api.documents.holdings(), access, path::collection(uri.path())?, &prefix, after).await?;
+    Ok(([(header::CONTENT_TYPE, EXPORT_LINES), (header::CACHE_CONTROL, "no-store")], body_of(page)).into_response())
+}
 
-    // An error in the first chunk can still fail the request.
-    let first = page.next().await?;
-    let rest = stream::unfold(Box::new(page), async |mut page| Some((page.next().await.ok()??, page)));
-    let body = Body::from_stream(stream::iter(first).chain(rest).map(Ok::<_, Infallible>));
-    Ok(([(header::CONTENT_TYPE, EXPORT_LINES), (header::CACHE_CONTROL, "no-store")], body).into_response())
+fn body_of(page: PageJson) -> Body {
+    match page {
+        PageJson::Whole(json) => json.into(),
+        PageJson::Streamed(page) => Body::from_stream(stream::unfold(page, Page::next).map(Ok::<_, Infallible>)),
+    }
 }
 
 pub(super) fn json_response(body: Body) -> Response {

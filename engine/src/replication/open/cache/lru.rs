@@ -16,6 +16,8 @@ pub(super) struct Lru<T> {
     free: Vec<usize>,
     oldest: Option<usize>,
     newest: Option<usize>,
+    /// The link whose value was last borrowed for a change. It may be free now, or have another key.
+    last_used: usize,
 }
 
 /// An element of the list. `older` and `newer` are the numbers of its neighbours.
@@ -29,7 +31,7 @@ struct ListLink<T> {
 
 impl<T> Default for Lru<T> {
     fn default() -> Self {
-        Self { numbers: BTreeMap::new(), links: Vec::new(), free: Vec::new(), oldest: None, newest: None }
+        Self { numbers: BTreeMap::new(), links: Vec::new(), free: Vec::new(), oldest: None, newest: None, last_used: 0 }
     }
 }
 
@@ -43,8 +45,8 @@ impl<T> Lru<T> {
     }
 
     pub(super) fn get_mut(&mut self, key: &DocKey) -> Option<&mut T> {
-        let number = self.find(key)?;
-        self.links[number].value.as_deref_mut()
+        self.last_used = self.find(key)?;
+        self.links[self.last_used].value.as_deref_mut()
     }
 
     pub(super) fn keys_in(&self, keys: impl RangeBounds<DocKey>) -> impl Iterator<Item = DocKey> {
@@ -66,6 +68,7 @@ impl<T> Lru<T> {
             Some(_) => {}
         }
 
+        self.last_used = number;
         let older = self.newest.replace(number);
         match older {
             Some(older) => self.links[older].newer = Some(number),
@@ -87,13 +90,11 @@ impl<T> Lru<T> {
         self.links[number].value.take()
     }
 
-    /// Tries the newest link first: a request touches its document, and then looks it up at every step.
+    /// Tries the last link first: a request looks its document up at every step.
     #[inline]
     fn find(&self, key: &DocKey) -> Option<usize> {
-        if let Some(newest) = self.newest
-            && self.links[newest].key == *key
-        {
-            return Some(newest);
+        if self.links.get(self.last_used).is_some_and(|link| link.key == *key && link.value.is_some()) {
+            return Some(self.last_used);
         }
         self.numbers.get(key).copied()
     }

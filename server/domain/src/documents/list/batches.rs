@@ -18,8 +18,6 @@ use super::Budget;
 use super::form::PageForm;
 use super::walk::{KeyRange, Omitted};
 
-/// The names in the first batch, which holds a page of the default size. Later ones are sized by the documents so far.
-const FIRST_BATCH_NAMES: usize = 128;
 const BATCH_NAMES_MAX: usize = 1_024;
 const BATCHES_AT_ONCE: usize = 6;
 
@@ -47,14 +45,16 @@ pub(super) struct Batch {
 }
 
 impl Batches {
-    /// Starts to read after a key. Also returns the keys that are known to be damaged, which no batch has.
+    /// Starts to read after a key. No batch has the keys that are known to be damaged, which go into `damaged`.
     pub(super) async fn begin(
         handle: &Handle,
         range: Arc<KeyRange>,
         form: Arc<PageForm>,
         after: Option<String>,
         room: Budget,
-    ) -> Result<(Self, Omitted), Stopped> {
+        damaged: &mut Omitted,
+    ) -> Result<Self, Stopped> {
+        let names = room.documents.min(form.first_batch_names());
         let mut batches = Self {
             handle: handle.clone(),
             range,
@@ -65,8 +65,8 @@ impl Batches {
             has_more_names: true,
             entry_bytes: None,
         };
-        let damaged = batches.start_batch(room.documents.min(FIRST_BATCH_NAMES), KeyRange::damaged).await?;
-        Ok((batches, damaged))
+        batches.start_batch(names, damaged).await?;
+        Ok(batches)
     }
 
     pub(super) fn has_more(&self) -> bool {
@@ -74,9 +74,9 @@ impl Batches {
     }
 
     /// The next batch, if the range has one. It is cut after the entry that uses up `room`, which must not be spent.
-    pub(super) async fn next(&mut self, room: Budget) -> Result<Option<Batch>, Stopped> {
+    pub(super) async fn next(&mut self, room: Budget, damaged: &mut Omitted) -> Result<Option<Batch>, Stopped> {
         while let Some(names) = self.names_to_take(room) {
-            self.start_batch(names, |_, _, _| ()).await?;
+            self.start_batch(names, damaged).await?;
         }
 
         let Some(mut batch) = self.reading.next().await.transpose()? else { return Ok(None) };
@@ -99,21 +99,18 @@ impl Batches {
         (fitting > 0).then(|| fitting.min(self.form.batch_bytes().div_ceil(entry_bytes)))
     }
 
-    /// Takes up to `names` further names, and starts their job. `inspect` sees the engine at the same moment.
-    async fn start_batch<T: Send + 'static>(
-        &mut self,
-        names: usize,
-        inspect: fn(&KeyRange, &ServerEngine, Option<&str>) -> T,
-    ) -> Result<T, Stopped> {
+    /// Takes up to `names` further names, and starts their job.
+    async fn start_batch(&mut self, names: usize, damaged: &mut Omitted) -> Result<(), Stopped> {
         let names = names.min(knob!("page_documents", BATCH_NAMES_MAX));
         let (range, form, after) = (self.range.clone(), self.form.clone(), self.after.clone());
         let take = move |engine: &ServerEngine, _| {
             let mut batch = Batch::new(form, names);
             let mut places = Vec::with_capacity(names);
             let has_more = batch.take_names(engine, &range, after.as_deref(), names, &mut places);
-            (batch, places, has_more, inspect(&range, engine, after.as_deref()))
+            (batch, places, has_more, range.damaged(engine, after.as_deref()))
         };
-        let (batch, places, has_more, inspected) = self.handle.query(take).await?;
+        let (batch, places, has_more, hidden) = self.handle.query(take).await?;
+        damaged.extend(hidden);
 
         self.has_more_names = has_more;
         if let Some(last) = places.len().checked_sub(1) {
@@ -128,7 +125,7 @@ impl Batches {
             });
             self.reading.push_back(Box::pin(async { reading.await.map_err(|_| Stopped)? }));
         }
-        Ok(inspected)
+        Ok(())
     }
 }
 

@@ -130,12 +130,12 @@ pub(super) async fn scan(
     } else {
         knob!("page_documents", NAMES_AT_ONCE)
     };
-    let (mut walk, damaged) = Walk::begin(handle, range, after, names_max, with_values).await?;
+    let mut scanned = Scanned::default();
+    let mut walk = Walk::begin(handle, range, after, names_max, with_values, &mut scanned.damaged).await?;
 
-    let mut scanned = Scanned { count: 0, damaged };
     let mut budget = SCAN_BUDGET;
     while !ranking.as_ref().is_some_and(|ranking| ranking.is_final())
-        && let Some((id, visited)) = walk.next().await?
+        && let Some((id, visited)) = walk.next(&mut scanned.damaged).await?
     {
         if budget.is_spent() {
             let Budget { documents, bytes } = SCAN_BUDGET;

@@ -143,7 +143,7 @@ impl KeyRange {
     }
 
     /// The keys to look up one by one, if an index or the request has named them.
-    fn explicit_keys(&self) -> Option<&BTreeSet<String>> {
+    pub(super) fn explicit_keys(&self) -> Option<&BTreeSet<String>> {
         match &self.candidates {
             Some(candidates) => Some(candidates),
             None if self.keys.is_empty() => None,
@@ -170,47 +170,30 @@ impl KeyRange {
 }
 
 impl Walk {
-    /// Starts a walk after a key. Also returns the keys that are known to be damaged, which the walk does not visit.
+    /// Starts a walk after a key. It does not visit the keys that are known to be damaged, and adds them to `damaged`.
     pub(super) async fn begin(
         handle: &Handle,
         range: Arc<KeyRange>,
         after: Option<String>,
         names_max: usize,
         with_values: bool,
-    ) -> Result<(Self, Omitted), Stopped> {
-        let queried = range.clone();
-        let first = move |engine: &ServerEngine, _| {
-            let names = queried.names(engine, after.as_deref(), names_max + 1);
-            (names, queried.damaged(engine, after.as_deref()))
-        };
-        let (names, damaged) = handle.query(first).await?;
-
+        damaged: &mut Omitted,
+    ) -> Result<Self, Stopped> {
         let mut walk = Self {
             handle: handle.clone(),
             range,
             with_values,
             names_max,
-            after: None,
-            has_more_names: false,
+            after,
+            has_more_names: true,
             unvisited: VecDeque::new(),
             stored: VecDeque::new(),
             read_ahead: JoinSet::new(),
             loaded: VecDeque::new(),
             concurrent_reads: READS_FIRST,
         };
-        walk.take_names(names);
-        Ok((walk, damaged))
-    }
-
-    /// Leaves the current range for another one. Returns the keys in it that are known to be damaged.
-    pub(super) async fn continue_with(
-        &mut self,
-        range: Arc<KeyRange>,
-        after: Option<String>,
-    ) -> Result<Omitted, Stopped> {
-        let (walk, damaged) = Self::begin(&self.handle, range, after, self.names_max, self.with_values).await?;
-        *self = walk;
-        Ok(damaged)
+        walk.take_names(damaged).await?;
+        Ok(walk)
     }
 
     pub(super) fn has_more(&self) -> bool {
@@ -218,13 +201,9 @@ impl Walk {
     }
 
     /// Visits the next document. After an error, the same document is still next.
-    pub(super) async fn next(&mut self) -> Result<Option<(DocumentId, Visited)>, DocumentError> {
+    pub(super) async fn next(&mut self, damaged: &mut Omitted) -> Result<Option<(DocumentId, Visited)>, DocumentError> {
         if self.unvisited.is_empty() && self.has_more_names {
-            let range = self.range.clone();
-            let after = self.after.clone();
-            let limit = self.names_max + 1;
-            let names = self.handle.query(move |engine, _| range.names(engine, after.as_deref(), limit)).await?;
-            self.take_names(names);
+            self.take_names(damaged).await?;
         }
 
         let Some(&Summary { etag, modified, .. }) = self.unvisited.front() else { return Ok(None) };
@@ -238,12 +217,21 @@ impl Walk {
         Ok(self.unvisited.pop_front().map(|summary| (summary.id, visited)))
     }
 
-    /// Begins a batch. The caller has asked for one extra name, which shows that more follow.
-    fn take_names(&mut self, mut names: Vec<Summary>) {
+    /// Begins a batch. Damage can hide a document at any time, so each batch asks for that again.
+    async fn take_names(&mut self, damaged: &mut Omitted) -> Result<(), Stopped> {
+        // One extra name shows that more follow.
+        let (range, after, limit) = (self.range.clone(), self.after.clone(), self.names_max + 1);
+        let take = move |engine: &ServerEngine, _| {
+            (range.names(engine, after.as_deref(), limit), range.damaged(engine, after.as_deref()))
+        };
+        let (mut names, hidden) = self.handle.query(take).await?;
+        damaged.extend(hidden);
+
         self.has_more_names = names.len() > self.names_max;
         names.truncate(self.names_max);
         self.after = names.last().map(|last| last.id.key().to_owned());
         self.unvisited = names.into();
+        Ok(())
     }
 
     /// Reads the value of the first document of `unvisited`, and its conflicts if the range asks for them.

@@ -101,10 +101,13 @@ impl WriteGuard {
             guard.used.insert(area.clone(), tally.used());
             guard.areas.push(tally);
         }
-        for id in ids {
-            guard.documents.push(locks.lock_for(id).lock_owned().await);
-        }
+        guard.documents = locks.lock_all(ids).await;
         Ok(guard)
+    }
+
+    /// Locks documents that have no quota.
+    pub(super) async fn from_documents(locks: &DocumentLocks, ids: BTreeSet<&DocumentId>) -> Self {
+        Self { documents: locks.lock_all(ids).await, ..Self::default() }
     }
 }
 
@@ -127,6 +130,14 @@ impl Growth {
 }
 
 impl DocumentLocks {
+    async fn lock_all(&self, ids: BTreeSet<&DocumentId>) -> Vec<OwnedMutexGuard<()>> {
+        let mut guards = Vec::with_capacity(ids.len());
+        for id in ids {
+            guards.push(self.lock_for(id).lock_owned().await);
+        }
+        guards
+    }
+
     fn lock_for(&self, id: &DocumentId) -> Arc<AsyncMutex<()>> {
         let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if table.locks.len() >= table.sweep_at {

@@ -22,7 +22,7 @@ use crate::documents::large;
 
 /// A check within these limits runs on the task of its request, and so never waits for the long checks of others.
 const QUICK_BYTES_MAX: usize = 32 << 10;
-const QUICK_STEPS_MAX: usize = 20_000;
+pub(super) const QUICK_STEPS_MAX: usize = 20_000;
 
 impl Rules {
     /// Checks the result of an edit against the schema, and measures it. `before` is the document's JSON, if it exists.

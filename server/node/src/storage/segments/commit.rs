@@ -6,9 +6,8 @@
 //! A *group* is the numbered rows of one document, or any other single row. A *cell* is the new content of some of
 //! these rows, or their removal. A *frame* is what one commit appends to the file.
 
-use std::collections::HashMap;
-
 use knot_engine::storage::Write;
+use rustc_hash::FxHashMap;
 
 use super::entry::{Cell, pack_changes, put_entries};
 use super::frame::NewFrame;
@@ -45,7 +44,9 @@ pub(super) fn last_writes(mut earlier: Vec<(Group, Cell)>, mut cells: Vec<(Group
         cells = earlier;
     }
 
-    let mut ranks: HashMap<&Group, usize> = HashMap::with_capacity(cells.len() / USUAL_ROWS);
+    // A document's place is a keyed hash, so no client can make groups collide.
+    let mut ranks: FxHashMap<&Group, usize> = FxHashMap::default();
+    ranks.reserve(cells.len() / USUAL_ROWS);
     let mut order = Vec::with_capacity(cells.len());
     for neighbours in cells.chunk_by(|(group, _), (next, _)| group == next) {
         let rank = *ranks.entry(&neighbours[0].0).or_insert(order.len());

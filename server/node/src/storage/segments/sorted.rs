@@ -1,4 +1,4 @@
-//! An ordered map that wastes almost no memory and whose copies share their content.
+//! A compact ordered map that is cheap to copy.
 //!
 //! The items are in sorted chunks that grow in small steps; a B-tree node is a third empty on average. A copy shares the
 //! chunks, and a write clones a shared chunk first. Readers can therefore leave the lock with a consistent part of the

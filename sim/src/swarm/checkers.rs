@@ -24,6 +24,7 @@ mod logins;
 mod merging;
 mod once;
 pub(crate) mod operations;
+mod prices;
 mod queries;
 mod reads;
 mod replicas;
@@ -157,6 +158,7 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     merging::check(swarm, history, &mut verdicts);
     rights::check(swarm, history, &mut verdicts);
     shelves::check(swarm, history, &mut verdicts);
+    prices::check(history, &mut verdicts);
     logins::check(swarm, history, &mut verdicts);
     leaf_logins::check(swarm, history, &mut verdicts);
     revocations::check(history, &mut verdicts);

@@ -23,6 +23,7 @@ mod offline;
 mod operations;
 mod operator;
 mod own;
+mod prices;
 mod reads;
 mod revocations;
 mod rights;
@@ -218,6 +219,7 @@ async fn run_step(client: Client, followed: Followed, operator: Operator, id: us
         Verb::History => status::count_trimmed(&client, step).await,
         Verb::Note | Verb::Brief => secrets::write(&client, &step).await,
         Verb::Stock => shelves::stock(&client, step).await,
+        Verb::Import => prices::import(&client, step).await,
         Verb::Peek => secrets::peek(&client, &step).await,
         Verb::LogInToLeaf => Box::pin(leaf_logins::log_in(&client, step.node)).await,
         Verb::Access => Box::pin(access::act(&client, step)).await,

@@ -25,6 +25,7 @@ mod leases;
 mod logins;
 mod newcomers;
 pub(crate) mod presets;
+mod prices;
 #[cfg(all(feature = "l3", target_os = "linux"))]
 pub(crate) mod processes;
 mod requests;
@@ -171,6 +172,7 @@ fn mixed(seed: u64) -> Swarm {
     newcomers::add(&mut swarm);
     large::add(&mut swarm);
     imports::add(&mut swarm);
+    prices::add(&mut swarm);
     credentials::add(&mut swarm);
     keys::add(&mut swarm);
     if Draw::new(seed, "swarm has access").chance(120) {

@@ -84,6 +84,7 @@ fn run_features(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
         ("limit", swarm.settings.nodes_max.is_some()),
         ("grants", swarm.settings.grants),
         ("shares", swarm.has_step(|verb| verb == Verb::Share)),
+        ("prices", swarm.has_step(|verb| verb == Verb::Import)),
         ("rules", swarm.has_step(|verb| verb == Verb::Stock)),
         ("logins", !history.logins.attempts.is_empty()),
         ("revocations", swarm.has_step(|verb| verb == Verb::Revoke)),

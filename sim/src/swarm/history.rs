@@ -18,6 +18,7 @@ pub(crate) mod logins;
 pub(crate) mod marks;
 pub(crate) mod members;
 pub(crate) mod operations;
+pub(crate) mod prices;
 pub(crate) mod revocations;
 pub(crate) mod secrets;
 pub(crate) mod shelves;
@@ -53,6 +54,7 @@ pub(crate) struct History {
     pub(crate) windows: Vec<WindowSession>,
     pub(crate) shelf_writes: Vec<shelves::ShelfWrite>,
     pub(crate) final_shelves: Option<shelves::Shelves>,
+    pub(crate) price_imports: Vec<prices::PriceImport>,
     pub(crate) logins: logins::Logins,
     /// In the order of their ends.
     pub(crate) leaf_logins: Vec<leaf_logins::LeafLogin>,

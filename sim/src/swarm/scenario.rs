@@ -46,6 +46,8 @@ pub(crate) const COLLECTIONS: [&str; 4] = [LEDGERS, JOBS, BOARDS, LEASES];
 pub(crate) const NOTES: [&str; 3] = ["todos", "app.a", "app.b"];
 /// Documents with a schema and a quota. Leaves sync them if [`Settings::collections`] names them.
 pub(crate) const SHELVES: &str = "shelves";
+/// Documents with a schema, which imports replace again and again with a few values.
+pub(crate) const PRICES: &str = "prices";
 /// Takes the place of the collection in a step whose key names a user with a password.
 pub(crate) const FACTORS: &str = "factors";
 /// Takes the place of the collection in a step whose key names a subject of the identity provider.

@@ -118,7 +118,7 @@ impl Campaign {
         self.has_built_in
             && !step.concerns_logins()
             && !step.is_administration()
-            && !matches!(step.action, Verb::Withdraw | Verb::Return | Verb::Stock)
+            && !matches!(step.action, Verb::Withdraw | Verb::Return | Verb::Stock | Verb::Import)
     }
 
     fn play(&self, mut swarm: Swarm) -> Result<(), Failure> {

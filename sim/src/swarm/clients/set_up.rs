@@ -12,7 +12,7 @@ use knot_engine::documents::Edit;
 use knot_engine::{EditRequest, Instant};
 use serde_json::{Value, json};
 
-use super::{Client, access, credentials, logins, revocations, rights, shelves, text};
+use super::{Client, access, credentials, logins, prices, revocations, rights, shelves, text};
 use crate::harness::site::Order;
 use crate::harness::{Request, path};
 use crate::scenario::Target;
@@ -63,6 +63,9 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
     }
     if swarm.has_step(|verb| verb == Verb::Stock) {
         shelves::set_up(client).await?;
+    }
+    if swarm.has_step(|verb| verb == Verb::Import) {
+        prices::set_up(client).await?;
     }
     create_ledgers(client).await?;
     Box::pin(credentials::set_up(client)).await?;

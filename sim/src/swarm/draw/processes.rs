@@ -74,7 +74,7 @@ impl Swarm {
         self.scenario.bounds = Bounds::default();
 
         self.steps.retain(|step| {
-            !matches!(step.action, Verb::Extend | Verb::Count | Verb::Put | Verb::Share | Verb::Stock)
+            !matches!(step.action, Verb::Extend | Verb::Count | Verb::Put | Verb::Share | Verb::Stock | Verb::Import)
                 && step.view != View::Conflicts
                 && !step.concerns_logins()
                 && !step.is_administration()

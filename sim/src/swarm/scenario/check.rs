@@ -290,7 +290,7 @@ fn applies_to_leaves(step: &Step) -> bool {
     if step.action.collections().is_empty() {
         return needs_leaf(step.action) || matches!(step.action, Verb::CopyDisk | Verb::RestoreDisk);
     }
-    !matches!(step.action, Verb::Peek | Verb::History | Verb::Issue | Verb::Listen)
+    !matches!(step.action, Verb::Peek | Verb::History | Verb::Issue | Verb::Listen | Verb::Import)
         && !step.concerns_logins()
         && !step.is_administration()
 }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::access::AccessRequest;
 use super::{
-    ACCOUNTS, BOARDS, COLLECTIONS, CREDENTIALS, FACTORS, JOBS, LEASES, LEDGERS, NOTES, RIGHTS, Revocable, SHELVES,
-    SIGN_ONS, SPACES,
+    ACCOUNTS, BOARDS, COLLECTIONS, CREDENTIALS, FACTORS, JOBS, LEASES, LEDGERS, NOTES, PRICES, RIGHTS, Revocable,
+    SHELVES, SIGN_ONS, SPACES,
 };
 use crate::harness::site::KeyStage;
 use crate::scenario::{Action, OPERATOR, Operation, Target, is_default};
@@ -119,6 +119,8 @@ pub(crate) enum Verb {
     History,
     /// Writes a shelf, which its schema or quota may forbid.
     Stock,
+    /// Replaces prices in one bulk write, and reads them back.
+    Import,
     /// Sets up a second factor, or replaces it.
     Enrol,
     ResetFactor,
@@ -356,6 +358,7 @@ impl Verb {
             Self::Status => ("status", &[LEDGERS]),
             Self::History => ("history", &[LEDGERS]),
             Self::Stock => ("stock", &[SHELVES]),
+            Self::Import => ("import", &[PRICES]),
             Self::Enrol => ("enrol", &[FACTORS]),
             Self::ResetFactor => ("reset_factor", &[FACTORS]),
             Self::SetPassword => ("set_password", &[FACTORS]),

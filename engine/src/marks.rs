@@ -250,6 +250,7 @@ pub const UPKEEP: &[Mark] = &[
     },
     Mark { name: "window checked by a job", why: "later frames overtake a window" },
     Mark { name: "feed fetched", why: "a new node fetches a scope in the order of its peer" },
+    Mark { name: "feed fetch resumed", why: "positions in a peer's feed outlive the session that has named them" },
     Mark { name: "feed cut within a page", why: "a window ends within a document of the feed" },
     // Newcomers and returns
     Mark { name: "first fetch begun", why: "a restart does not end the first sync" },

@@ -14,8 +14,8 @@
 //! 6. The pull requests the changes that it lacks with `Want`, and asks for the next `Window` once the previous one is
 //!    durable.
 //!
-//! A node that lacks nearly all of a scope first fetches it in the order of the peer's change feed, and then continues
-//! with step 4.
+//! A node that lacks nearly all of a scope first fetches it in the order of the peer's [change feed](feed), and then
+//! continues with step 4.
 //!
 //! Each side pulls for itself. Pulls that fetch nothing back off exponentially.
 //!
@@ -40,6 +40,7 @@
 
 mod announce;
 mod deferral;
+mod feed;
 mod hints;
 mod interface;
 mod peer;
@@ -75,15 +76,14 @@ use crate::config::{ROOT_MISMATCHES, ROOT_TICK};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
-use crate::marks::upkeep;
 use crate::membership::Via;
 use crate::random::Random;
 use crate::replication::{FeedRequest, Sum, Ticket};
+use crate::sometimes;
 use crate::stats::Queue;
 use crate::time::{Instant, schedule_by, take_due};
 use crate::wire::hint::{Answer, Hint};
 use crate::wire::{Differences, DocumentChanges, Frame, Root};
-use crate::{knob, sometimes};
 
 /// The backoff after fruitless pulls waits for at most this many mismatches.
 const MISMATCHES_MAX: u32 = 8;
@@ -93,9 +93,6 @@ const ROOTS_MAX: usize = 2;
 const OVERTAKEN_MAX: u32 = 12;
 /// Peers are asked for their roots no more often.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
-/// A node fetches a peer's feed if the peer has this many times its documents, and [`FEED_DOCUMENTS_MIN`] more.
-const FEED_FACTOR: u64 = 16;
-const FEED_DOCUMENTS_MIN: u64 = 1_024;
 /// A shorter repair is not shown as a catch-up.
 const CATCH_UP_AFTER: Duration = Duration::from_secs(1);
 
@@ -669,13 +666,14 @@ impl Repair {
 
         // Hints name single documents. An empty node skips them, because it fetches whole ranges anyway.
         let may_ask = cx.sessions.abilities(session).takes_hints && cx.replica.index().root(&scope).count > 0;
-        let first = if fetches_feed(cx, session, &scope, state) {
-            PullTask::whole_feed().collect()
-        } else if may_ask {
-            vec![hints::question(cx, &self.history, &scope, state, now)]
-        } else {
-            vec![compare_whole_scope()]
-        };
+        let mut first = self.pulls.feed_tasks(cx, peer, session, &scope, Some(state));
+        if first.is_empty() {
+            first.push(if may_ask {
+                hints::question(cx, &self.history, &scope, state, now)
+            } else {
+                compare_whole_scope()
+            });
+        }
         self.pulls.begin(cx, Pull::new(peer, session, scope, Purpose::Repair, first, now));
     }
 
@@ -734,8 +732,10 @@ impl Repair {
             }
         }
 
-        let is_new = self.peers.get(peer, scope).is_some_and(|state| fetches_feed(cx, session, scope, state));
-        let first = if is_new { PullTask::whole_feed().collect() } else { vec![compare_whole_scope()] };
+        let mut first = self.pulls.feed_tasks(cx, peer, session, scope, self.peers.get(peer, scope));
+        if first.is_empty() {
+            first.push(compare_whole_scope());
+        }
         let pull = Pull::new(peer, session, scope.clone(), Purpose::FullSync(sync), first, now);
         self.pulls.begin(cx, pull);
         self.drive_pulls(cx, now);
@@ -808,8 +808,8 @@ impl Repair {
 
             // The other hints are questions, and need room for a reply.
             _ if cx.is_congested(session) => return cx.stats.dropped("request of a peer that does not read"),
-            Hint::Fetch { request, part, cursor } => {
-                let wanted = FeedRequest { scope: scope.clone(), part, cursor };
+            Hint::Fetch { request, part, bytes_max } => {
+                let wanted = FeedRequest { scope: scope.clone(), part, bytes_max: bytes_max as usize };
                 return cx.replica.serve_feed(session, request, &wanted, cx.stats);
             }
             // The root lacks the edits that await their replay, so it would confirm too much. The peer asks again.
@@ -906,18 +906,6 @@ fn ask_for_root(cx: &mut Context<'_, impl Document>, session: SessionId, scope: 
     if cx.sessions.abilities(session).takes_hints && !cx.is_congested(session) {
         cx.send_hint(session, scope, &Hint::AskRoot { number: now.as_micros() });
     }
-}
-
-/// Whether a pull should fetch all that the peer has, in the order of its feed. That sends the local documents again.
-fn fetches_feed(cx: &Context<'_, impl Document>, session: SessionId, scope: &Scope, state: &PeerScope) -> bool {
-    let ours = cx.replica.index().root(scope).count;
-    let theirs = state.theirs.map_or(0, |theirs| theirs.count);
-    let lacks_nearly_all = theirs > ours.saturating_mul(FEED_FACTOR) + knob!("feed_documents", FEED_DOCUMENTS_MIN);
-
-    // Once a node has caught up, what it lacks of a peer's count can be documents that it has purged.
-    let fetches_feed = lacks_nearly_all && !state.is_fetched && cx.sessions.abilities(session).serves_feed;
-    upkeep!("feed fetched", fetches_feed);
-    fetches_feed
 }
 
 /// The task that compares the sums under the empty key prefix.

@@ -35,16 +35,35 @@ pub(crate) enum Hint {
     Root { number: u64, root: Sum },
     /// Asks the responder to keep each later page of changes on this session to about this size. It has no answer.
     LimitWindows { bytes: u32 },
-    /// Asks for the next window of the documents in a part of the responder's feed. It needs wire version 3. The answer
-    /// is a [`Frame::Window`](super::Frame::Window), whose `next` is the `cursor` of the following request.
-    Fetch { request: u32, part: FeedPart, cursor: Option<Bytes> },
+    /// Asks for the first documents in a part of the responder's feed, up to about `bytes_max`. It needs wire version 3.
+    /// The answer is a [`Frame::Window`](super::Frame::Window), whose `next` is the encoded rest of the part.
+    Fetch { request: u32, part: FeedPart, bytes_max: u32 },
 }
 
-/// One of `count` equal parts of a feed.
+/// A part of a feed that is yet to be fetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FeedPart {
-    pub(crate) index: u8,
-    pub(crate) count: u8,
+    pub(crate) positions: Positions,
+    /// How many changes of the document at the first position were sent already.
+    pub(crate) sent_changes: u32,
+}
+
+impl FeedPart {
+    /// The responder ends it at its present position.
+    pub(crate) const WHOLE: Self = Self::new(0, u64::MAX);
+
+    pub(crate) const fn new(after: u64, until: u64) -> Self {
+        Self { positions: Positions { after, until }, sent_changes: 0 }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        // Serialising into memory cannot fail.
+        postcard::to_vec(self).unwrap_or_default().into()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -10,13 +10,13 @@ use knot_engine::documents::{AutomergeDocument, DocumentId, Edit};
 use knot_engine::membership::Closed;
 use knot_engine::seal::KeyRing;
 use knot_engine::{
-    Address, EditError, EditOptions, EditRequest, Edited, Engine, Event, Faults, Instant, Limits, Output, ReadError,
-    Recovered, Retention, SessionEvent, SessionId, StorageEvent, Table, Wall,
+    Address, EditError, EditOptions, EditRequest, Edited, Engine, EngineOutput, Event, Faults, Instant, Limits, Output,
+    ReadError, Recovered, Retention, SessionEvent, SessionId, StorageEvent, Table, Wall,
 };
 use serde_json::Value;
 
 pub use self::link::Link;
-use crate::disk::{Disk, apply, scan};
+use crate::disk::{Disk, apply, scan, scan_documents};
 use crate::node;
 
 pub const VERSIONS: u32 = 4;
@@ -66,6 +66,27 @@ pub struct Cluster {
     numbers: u64,
     /// While present, frames wait here for [`Cluster::deliver_held`].
     pub held: Option<Vec<(usize, SessionId, Bytes)>>,
+}
+
+impl Node {
+    /// The engine's next output. With `loads_in_groups`, it also answers such loads, and drops what only a server needs.
+    fn poll(&mut self, loads_in_groups: bool, now: Instant) -> Option<Output<AutomergeDocument>> {
+        if !loads_in_groups {
+            return self.engine.poll_output();
+        }
+
+        loop {
+            match self.engine.poll()? {
+                EngineOutput::Perform(output) => return Some(output),
+                EngineOutput::LoadDocuments { load, query, .. } => {
+                    let (entries, complete) = scan_documents(&self.disk, &query);
+                    self.engine.handle_storage(StorageEvent::Loaded { load, entries, complete }, now);
+                }
+                EngineOutput::TransferEnded { .. } | EngineOutput::Notice(_) | EngineOutput::Unanswered(_) => {}
+                other => panic!("unknown output: {other:?}"),
+            }
+        }
+    }
 }
 
 impl Cluster {
@@ -124,6 +145,10 @@ impl Cluster {
         engine.retain(self.retention.clone(), self.now);
         engine.expire_documents(self.now);
         engine.compact_after(16, 8);
+        // The tests with a link measure traffic, so their new nodes must fetch as those of a server do.
+        if self.link.is_some() {
+            engine.load_in_groups();
+        }
         engine.join((0..self.nodes.len()).filter(|other| *other != node).map(address).collect(), self.now);
         self.close_streams(|one, other| one == node || other == node);
         let started = Node { engine, disk, events: Vec::new(), load_bytes_max: 0 };
@@ -297,8 +322,12 @@ impl Cluster {
 
     fn settle_watching(&mut self, watch: &mut dyn FnMut(&Self)) {
         for _ in 0..STEPS_MAX {
-            let outputs =
-                self.nodes.iter_mut().enumerate().filter_map(|(at, node)| Some((at, node.engine.poll_output()?)));
+            let loads_in_groups = self.link.is_some();
+            let outputs = self
+                .nodes
+                .iter_mut()
+                .enumerate()
+                .filter_map(|(at, node)| Some((at, node.poll(loads_in_groups, self.now)?)));
             let outputs: Vec<_> = outputs.collect();
             if outputs.is_empty() {
                 return;

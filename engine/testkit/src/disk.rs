@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use knot_engine::storage::DocumentsQuery;
 use knot_engine::{Query, Table, Write};
 
 /// The engine's tables as one ordered map. Clone it to take a backup.
@@ -37,6 +38,25 @@ pub fn scan(disk: &Disk, query: &Query) -> (Vec<(Bytes, Bytes)>, bool, usize) {
         entries.push((key.clone(), value.clone()));
     }
     (entries, true, bytes)
+}
+
+/// Returns the changes of several documents, and whether they are complete.
+pub fn scan_documents(disk: &Disk, query: &DocumentsQuery) -> (Vec<(Bytes, Bytes)>, bool) {
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    let mut skipped = query.skipped_changes as usize;
+    for place in &query.places {
+        let rows = disk.range((Table::Changes, Bytes::copy_from_slice(place))..);
+        let rows = rows.take_while(|((table, key), _)| *table == Table::Changes && key.starts_with(place));
+        for ((_, key), value) in rows.skip(std::mem::take(&mut skipped)) {
+            if bytes >= query.bytes_max {
+                return (entries, false);
+            }
+            bytes += key.len() + value.len();
+            entries.push((key.clone(), value.clone()));
+        }
+    }
+    (entries, true)
 }
 
 /// All stored changes, in key order.

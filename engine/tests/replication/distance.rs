@@ -317,6 +317,63 @@ fn a_slow_link_carries_the_data_once_even_if_a_frame_takes_long_or_the_transfer_
     }
 }
 
+/// The bytes of the windows that have crossed the link.
+fn window_bytes(cluster: &mut Cluster) -> usize {
+    link(cluster).count(&[WINDOW]).1
+}
+
+#[test]
+fn a_feed_crosses_a_very_slow_link_once_and_delays_no_push_for_long() {
+    const DOCUMENTS: usize = 2_000;
+    let mut cluster = zones(1, 0);
+    fill(&mut cluster, DOCUMENTS, 100);
+    link(&mut cluster).bytes_per_second = Some(8_000);
+    cluster.start(1, Disk::new());
+
+    for number in DOCUMENTS..DOCUMENTS + 10 {
+        cluster.run(1_500);
+        write(&mut cluster, 0, number..number + 1, 0);
+        cluster.run(3_000);
+        assert!(cluster.nodes[1].engine.summary(&note(number)).is_some(), "push {number} waits behind windows");
+    }
+    run_until_equal(&mut cluster);
+    assert!(window_bytes(&mut cluster) < DOCUMENTS * 280, "{}", window_bytes(&mut cluster));
+}
+
+#[test]
+fn a_feed_fills_a_long_link_wherever_its_data_is() {
+    let mut cluster = zones(1, 0);
+    fill(&mut cluster, 4_000, 0);
+    // These 10 MB are 40 windows, in the last eighth of the feed.
+    write(&mut cluster, 0, 4_000..4_500, 20_000);
+    cluster.run(10_000);
+
+    let round_trip = Duration::from_millis(200);
+    link(&mut cluster).delay = round_trip / 2;
+    cluster.start(1, Disk::new());
+    let took = run_until_equal(&mut cluster);
+    assert!(took < 25 * round_trip, "{took:?}");
+}
+
+#[test]
+fn an_interrupted_fetch_of_a_feed_resumes() {
+    const DOCUMENTS: usize = 4_000;
+    let mut cluster = zones(1, 0);
+    fill(&mut cluster, DOCUMENTS, 100);
+    link(&mut cluster).bytes_per_second = Some(100_000);
+    cluster.start(1, Disk::new());
+
+    cluster.run_until(60_000, |cluster| cluster.nodes[1].engine.scopes()[0].documents >= 2_000);
+    cluster.partition(&[1]);
+    cluster.run(1_000);
+    cluster.heal();
+    run_until_equal(&mut cluster);
+
+    // A comparison of all documents would take more than the windows that were lost on their way.
+    let carried = link(&mut cluster).count(&REPAIR).1;
+    assert!(carried < DOCUMENTS * 300, "{carried}");
+}
+
 #[test]
 fn a_cap_paces_the_catch_up_but_not_the_pushes_and_the_status_tells_the_time_left() {
     let mut cluster = zones(1, 0);

@@ -18,6 +18,8 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
+use super::feed::FeedFetches;
+use super::peer::PeerScope;
 use super::pull::{FETCHES_FIRST, Hinted, Pull, PullTask, Purpose};
 use super::requests;
 use super::sources::{self, Budget};
@@ -43,6 +45,7 @@ const QUEUE_SHARE: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
     pulls: Vec<Pull>,
+    feeds: FeedFetches,
     last_request: u32,
     budget: Option<Budget>,
     /// When the budget lets a pull go on.
@@ -106,6 +109,22 @@ impl Pulls {
 
     pub(super) fn may_resume(&self, now: Instant) -> bool {
         self.resume_at.is_some_and(|at| at <= now)
+    }
+
+    /// The tasks that fetch the peer's feed, if the pull that is about to [begin](Pulls::begin) should do that.
+    pub(super) fn feed_tasks(
+        &mut self,
+        cx: &Context<'_, impl Document>,
+        peer: NodeId,
+        session: SessionId,
+        scope: &Scope,
+        state: Option<&PeerScope>,
+    ) -> Vec<PullTask> {
+        // Once a node has caught up, what it lacks of a peer's count can be documents that it has purged.
+        let usable = state.filter(|state| !state.is_fetched && cx.sessions.abilities(session).serves_feed);
+        let theirs = usable.and_then(|state| state.theirs).map(|theirs| theirs.count);
+        let parts = self.feeds.begin(peer, scope, cx.replica.index().root(scope).count, theirs);
+        parts.into_iter().map(PullTask::Feed).collect()
     }
 
     /// Adds a pull that looks for all differences.
@@ -254,7 +273,14 @@ impl Pulls {
     }
 
     pub(super) fn on_session_closed(&mut self, peer: NodeId) {
-        self.pulls.retain(|pull| pull.peer != peer);
+        let closed: Vec<Pull> = self.pulls.extract_if(.., |pull| pull.peer == peer).collect();
+        self.on_interrupted(&closed);
+    }
+
+    fn on_interrupted(&mut self, pulls: &[Pull]) {
+        for pull in pulls.iter().filter(|pull| pull.has_fetched()) {
+            self.feeds.on_interrupted(pull.peer, &pull.scope, pull.feed_parts().collect());
+        }
     }
 
     /// Removes the pulls that have made no progress.
@@ -265,6 +291,7 @@ impl Pulls {
         for _ in &expired {
             cx.stats.dropped("repair without progress");
         }
+        self.on_interrupted(&expired);
         expired
     }
 
@@ -311,7 +338,7 @@ impl Pulls {
 
             let request = self.next_request();
             let pull = &mut self.pulls[index];
-            if !requests::send(cx, pull, request, &task) {
+            if !requests::send(cx, pull, request, &task, now) {
                 continue;
             }
 

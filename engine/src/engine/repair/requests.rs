@@ -15,6 +15,7 @@ use crate::documents::{Document, DocumentId};
 use crate::engine::context::Context;
 use crate::faults::planted;
 use crate::identity::ChangeHash;
+use crate::time::Instant;
 use crate::wire::hint::Hint;
 use crate::wire::history::HistoryMessage;
 use crate::wire::{DocumentHeads, Frame, Wanted};
@@ -63,7 +64,13 @@ pub(super) fn search_first(cx: &mut Context<'_, impl Document>, pull: &mut Pull,
 }
 
 /// Sends the request for a task. Returns false, and sends nothing, if the task has nothing left to fetch.
-pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u32, task: &PullTask) -> bool {
+pub(super) fn send(
+    cx: &mut Context<'_, impl Document>,
+    pull: &Pull,
+    request: u32,
+    task: &PullTask,
+    now: Instant,
+) -> bool {
     let session = pull.session;
     let scope = pull.scope.clone();
 
@@ -84,8 +91,9 @@ pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u3
                 cx.send(session, &Frame::Compare { request, scope, prefix, sums });
             }
         }
-        PullTask::Feed { part, after } => {
-            cx.send_hint(session, &scope, &Hint::Fetch { request, part: *part, cursor: after.clone() });
+        PullTask::Feed(part) => {
+            let bytes_max = pull.feed_window_bytes(now);
+            cx.send_hint(session, &scope, &Hint::Fetch { request, part: *part, bytes_max });
         }
         PullTask::Range { prefix, after } => {
             let wanted = Wanted::Range { scope, prefix: prefix.clone(), after: after.clone() };

@@ -236,8 +236,9 @@ impl RepairResponses {
         if !self.loads_in_groups {
             return store.outbox.emit(Effect::Window { session, request, changes: Vec::new(), next: None });
         }
-        let Some((number, response)) = self.begin(store, session, request, stats) else { return };
+        let Some((number, mut response)) = self.begin(store, session, request, stats) else { return };
 
+        response.window_bytes = response.window_bytes.min(wanted.bytes_max).max(1);
         let (page, query) = FeedPage::new(store.index(), wanted, response.window_bytes);
         self.in_flight.insert(number, RepairResponse { feed: Some(page), ..response });
         store.outbox.load_documents(query, LoadPurpose::Serve(number));

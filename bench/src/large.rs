@@ -21,6 +21,7 @@ use crate::system::{Client, System};
 const IMPORTER: usize = 0;
 const RECEIVER: usize = 1;
 const HOT_DOCUMENTS: u64 = 100;
+const MEMORY_SETTLES: Duration = Duration::from_secs(6);
 /// The pause between single writes during the import.
 const WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// The most snapshots in one repetition. A server may notice a closed feed only at its next heartbeat, and it limits
@@ -154,7 +155,7 @@ impl Benchmark<'_> {
         let on_disk = float(disk::allocated_bytes(&member.data_dir())?);
         let json = float(self.input.bytes()?);
         self.table.record(system, "Disk, as a multiple of the JSON", on_disk / json, Unit::Times);
-        self.record_memory(cluster, IMPORTER, "Memory after the import")?;
+        self.record_memory(cluster, IMPORTER, "Memory after the import").await?;
         self.check(cluster).await
     }
 
@@ -240,7 +241,7 @@ impl Benchmark<'_> {
         let took = cluster.restart(IMPORTER, Signal::KILL, last).await?;
         self.table.record(system, "Start after a kill", took.as_secs_f64(), Unit::Seconds);
         cluster.wait_until_idle().await?;
-        self.record_memory(cluster, IMPORTER, "Memory after a restart")?;
+        self.record_memory(cluster, IMPORTER, "Memory after a restart").await?;
         self.check(cluster).await
     }
 
@@ -252,7 +253,7 @@ impl Benchmark<'_> {
         self.table.record(system, "Catch-up of an empty server", took.as_secs_f64(), Unit::Seconds);
         let until_idle = took + caught_up.elapsed();
         self.table.record(system, "Catch-up, until both servers are idle", until_idle.as_secs_f64(), Unit::Seconds);
-        self.record_memory(cluster, RECEIVER, "Memory after the catch-up")?;
+        self.record_memory(cluster, RECEIVER, "Memory after the catch-up").await?;
         self.check(cluster).await
     }
 
@@ -275,7 +276,9 @@ impl Benchmark<'_> {
         cluster.check_samples(run.count(), |index| work.document(store.edits - 1 - index)).await
     }
 
-    fn record_memory(&mut self, cluster: &Cluster, server: usize, name: &str) -> io::Result<()> {
+    async fn record_memory(&mut self, cluster: &Cluster, server: usize, name: &str) -> io::Result<()> {
+        // Allocators keep freed memory for a few seconds. A run with very short loads does not wait that long.
+        tokio::time::sleep(MEMORY_SETTLES.min(self.options.time * 6)).await;
         let bytes = cluster.servers[server].process.resident_bytes()?;
         self.table.record(cluster.system(), name, float(bytes) / 1e6, Unit::Megabytes);
         Ok(())

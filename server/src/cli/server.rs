@@ -1,6 +1,8 @@
 //! `knot server` and `knot downgrade`.
 
 use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
 
 use clap::Args;
 use knot_node::quiet;
@@ -84,10 +86,27 @@ pub fn main(args: &ServerArgs) -> Result<(), CliError> {
         tracing::warn!("{warning}");
     }
 
+    return_free_memory();
     let config_file = args.config.clone();
     let stop = start_server(settings, move || Settings::load(config_file.as_deref()))?;
     tracing::info!(?stop, "stopped");
     Ok(())
+}
+
+/// The allocator gives memory back to the system a few seconds after it was freed, but only when it next frees a page.
+/// Without this thread, a server that falls idle would keep the buffers of its last import.
+fn return_free_memory() {
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    let collect = || {
+        loop {
+            thread::sleep(INTERVAL);
+            mimalloc::collect(false);
+        }
+    };
+    if let Err(error) = thread::Builder::new().name("free-memory".to_owned()).spawn(collect) {
+        tracing::warn!(%error, "cannot start the thread that returns free memory");
+    }
 }
 
 pub(super) fn downgrade(args: &DowngradeArgs) -> Result<(), CliError> {

@@ -96,9 +96,7 @@ impl DuplicateKeys {
             if self.count > REPEAT_WARNINGS_MAX {
                 return None;
             }
-            return Some(format!(
-                "line {line} repeats the key \"{key:.100}\" of line {first}: both write one document"
-            ));
+            return Some(format!("line {line} repeats the key \"{key:.100}\" of line {first}: both name one document"));
         }
 
         if self.lines.len() < REMEMBERED_KEYS_MAX {

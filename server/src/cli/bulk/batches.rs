@@ -277,5 +277,6 @@ fn invalid(problem: Problem) -> CliError {
 }
 
 fn input_changed() -> CliError {
-    CliError::Usage("the input differs from the part already imported: start again without --resume".to_owned())
+    let problem = "the input differs from the part already imported, or an earlier release has imported that";
+    CliError::Usage(format!("{problem}: start again without --resume"))
 }

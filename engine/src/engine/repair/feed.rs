@@ -24,6 +24,8 @@ const FACTOR: u64 = 16;
 const DOCUMENTS_MIN: u64 = 1_024;
 /// How often the fetch of a scope may begin, until the node restarts.
 const STARTS_MAX: u32 = 3;
+/// After this many pulls in a row that have brought nothing, the fetch does not resume.
+const FRUITLESS_MAX: u32 = 8;
 
 const FIRST_WINDOW_BYTES: u32 = 8 << 10;
 const WINDOW_BYTES_MIN: u32 = 2 << 10;
@@ -37,6 +39,7 @@ pub(super) struct FeedFetches(BTreeMap<Scope, FeedFetch>);
 #[derive(Debug, Default)]
 struct FeedFetch {
     starts: u32,
+    fruitless: u32,
     /// The parts that an interrupted pull has left, and its peer.
     rest: Option<(NodeId, Vec<FeedPart>)>,
 }
@@ -75,12 +78,13 @@ impl FeedFetches {
         vec![FeedPart::WHOLE]
     }
 
-    /// Keeps the parts that a pull has left. Call it only if the pull has made progress, or it might repeat for ever.
-    pub(super) fn on_interrupted(&mut self, peer: NodeId, scope: &Scope, parts: Vec<FeedPart>) {
+    /// Keeps the parts that a pull has left. It may have got nothing only because it has waited behind earlier windows.
+    pub(super) fn on_interrupted(&mut self, peer: NodeId, scope: &Scope, parts: Vec<FeedPart>, has_fetched: bool) {
         if !parts.is_empty()
             && let Some(fetch) = self.0.get_mut(scope)
         {
-            fetch.rest = Some((peer, parts));
+            fetch.fruitless = if has_fetched { 0 } else { fetch.fruitless + 1 };
+            fetch.rest = (fetch.fruitless < FRUITLESS_MAX).then_some((peer, parts));
         }
     }
 }
@@ -91,10 +95,17 @@ impl Throughput {
         self.quickest = Some(self.quickest.map_or(wait, |quickest| quickest.min(wait)));
     }
 
-    /// The size to ask for, if the pull has run for `elapsed` and may have this many `windows` in flight.
+    /// How long a window waits behind the others in flight, by design.
+    pub(super) fn planned_wait(&self) -> Duration {
+        self.quickest.map_or(Duration::ZERO, |quickest| QUEUED_FOR + 2 * quickest)
+    }
+
+    /// The size to ask for, if the pull has run for `elapsed` and has at most this many `windows` in flight.
     pub(super) fn window_bytes(&self, elapsed: Duration, windows: usize) -> u32 {
-        let Some(quickest) = self.quickest else { return FIRST_WINDOW_BYTES };
-        let in_flight = u128::from(self.bytes) * (QUEUED_FOR + 2 * quickest).as_micros() / elapsed.as_micros().max(1);
+        if self.quickest.is_none() {
+            return FIRST_WINDOW_BYTES;
+        }
+        let in_flight = u128::from(self.bytes) * self.planned_wait().as_micros() / elapsed.as_micros().max(1);
         u32::try_from(in_flight / windows as u128).unwrap_or(u32::MAX).max(WINDOW_BYTES_MIN)
     }
 }

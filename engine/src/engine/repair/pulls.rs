@@ -278,8 +278,8 @@ impl Pulls {
     }
 
     fn on_interrupted(&mut self, pulls: &[Pull]) {
-        for pull in pulls.iter().filter(|pull| pull.has_fetched()) {
-            self.feeds.on_interrupted(pull.peer, &pull.scope, pull.feed_parts().collect());
+        for pull in pulls {
+            self.feeds.on_interrupted(pull.peer, &pull.scope, pull.feed_parts().collect(), pull.has_fetched());
         }
     }
 

@@ -466,6 +466,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let verified = self.session.handle_bytes(incoming);
         self.partial_since.get_or_insert_with(Instant::now);
         self.report_events().await?;
+        // Bytes can arrive in bursts, and the burst that has completed one frame can also have begun the next.
+        if self.session.unfinished_segment().is_some() {
+            self.partial_since.get_or_insert_with(Instant::now);
+        }
         if self.partial_since.is_some_and(|since| since.elapsed() >= PARTIAL_REPORT_INTERVAL) {
             self.partial_since = Some(Instant::now());
             self.inputs.send(Input::Partial(self.id)).await.map_err(|_| StreamError::Local)?;

@@ -282,7 +282,7 @@ impl Repair {
             }
             InEvent::SessionClosed { peer } => {
                 self.peers.on_session_closed(peer);
-                self.pulls.on_session_closed(peer);
+                self.pulls.on_session_closed(peer, now);
             }
 
             InEvent::MembersListed { peer } => self.on_members_listed(cx, peer, now),
@@ -666,7 +666,7 @@ impl Repair {
 
         // Hints name single documents. An empty node skips them, because it fetches whole ranges anyway.
         let may_ask = cx.sessions.abilities(session).takes_hints && cx.replica.index().root(&scope).count > 0;
-        let mut first = self.pulls.feed_tasks(cx, peer, session, &scope, Some(state));
+        let mut first = self.pulls.feed_tasks(cx, peer, session, &scope, Some(state), now);
         if first.is_empty() {
             first.push(if may_ask {
                 hints::question(cx, &self.history, &scope, state, now)
@@ -732,7 +732,7 @@ impl Repair {
             }
         }
 
-        let mut first = self.pulls.feed_tasks(cx, peer, session, scope, self.peers.get(peer, scope));
+        let mut first = self.pulls.feed_tasks(cx, peer, session, scope, self.peers.get(peer, scope), now);
         if first.is_empty() {
             first.push(compare_whole_scope());
         }

@@ -356,6 +356,20 @@ fn a_feed_fills_a_long_link_wherever_its_data_is() {
 }
 
 #[test]
+fn a_capped_fetch_of_a_feed_reaches_its_cap() {
+    let mut cluster = zones(1, 0);
+    fill(&mut cluster, 2_000, 1_000);
+    cluster.partition(&[1]);
+    cluster.start(1, Disk::new());
+    cluster.nodes[1].engine.cap_catch_up(NonZeroU64::new(500_000), cluster.now);
+    cluster.heal();
+
+    // The documents have 2.3 MB.
+    let took = run_until_equal(&mut cluster);
+    assert!((4..8).contains(&took.as_secs()), "{took:?}");
+}
+
+#[test]
 fn an_interrupted_fetch_of_a_feed_resumes() {
     const DOCUMENTS: usize = 4_000;
     let mut cluster = zones(1, 0);

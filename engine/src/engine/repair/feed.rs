@@ -17,6 +17,7 @@ use crate::documents::Scope;
 use crate::identity::NodeId;
 use crate::knob;
 use crate::marks::upkeep;
+use crate::time::Instant;
 use crate::wire::hint::{FeedPart, Positions};
 
 /// A node fetches a peer's feed if the peer has this many times its documents, and [`DOCUMENTS_MIN`] more.
@@ -26,6 +27,8 @@ const DOCUMENTS_MIN: u64 = 1_024;
 const STARTS_MAX: u32 = 3;
 /// After this many pulls in a row that have brought nothing, the fetch does not resume.
 const FRUITLESS_MAX: u32 = 8;
+/// Later, the node may have got the rest from another peer, and lack newer documents instead.
+const RESUMED_WITHIN: Duration = Duration::from_secs(60);
 
 const FIRST_WINDOW_BYTES: u32 = 8 << 10;
 const WINDOW_BYTES_MIN: u32 = 2 << 10;
@@ -40,8 +43,15 @@ pub(super) struct FeedFetches(BTreeMap<Scope, FeedFetch>);
 struct FeedFetch {
     starts: u32,
     fruitless: u32,
-    /// The parts that an interrupted pull has left, and its peer.
-    rest: Option<(NodeId, Vec<FeedPart>)>,
+    rest: Option<Rest>,
+}
+
+/// What an interrupted pull has left.
+#[derive(Debug)]
+struct Rest {
+    peer: NodeId,
+    parts: Vec<FeedPart>,
+    interrupted_at: Instant,
 }
 
 /// What one pull has learned about its link.
@@ -50,22 +60,36 @@ pub(super) struct Throughput {
     bytes: u64,
     /// The shortest wait for a window, which is at least a round trip.
     quickest: Option<Duration>,
+    first_arrived_at: Option<Instant>,
+    /// How long the first window has waited for the disk. A part continues only after that.
+    stored_in: Option<Duration>,
 }
 
 impl FeedFetches {
     /// The parts with which a pull from `peer` should begin, if any. `theirs` counts the peer's documents, and is
     /// `None` if the peer's feed is of no use.
-    pub(super) fn begin(&mut self, peer: NodeId, scope: &Scope, ours: u64, theirs: Option<u64>) -> Vec<FeedPart> {
+    pub(super) fn begin(
+        &mut self,
+        peer: NodeId,
+        scope: &Scope,
+        ours: u64,
+        theirs: Option<u64>,
+        now: Instant,
+    ) -> Vec<FeedPart> {
+        let has_more_than =
+            |documents: u64| theirs > Some(documents.saturating_add(knob!("feed_documents", DOCUMENTS_MIN)));
+
         // Any pull of the scope fetches those documents, so only the next one may resume.
-        if let Some((from, parts)) = self.0.get_mut(scope).and_then(|fetch| fetch.rest.take())
-            && from == peer
-            && theirs.is_some()
+        if let Some(rest) = self.0.get_mut(scope).and_then(|fetch| fetch.rest.take())
+            && rest.peer == peer
+            && now.since(rest.interrupted_at) <= RESUMED_WITHIN
+            && has_more_than(ours)
         {
             upkeep!("feed fetch resumed");
-            return parts;
+            return rest.parts;
         }
 
-        if theirs <= Some(ours.saturating_mul(FACTOR) + knob!("feed_documents", DOCUMENTS_MIN)) {
+        if !has_more_than(ours.saturating_mul(FACTOR)) {
             return Vec::new();
         }
         let fetch = self.0.entry(scope.clone()).or_default();
@@ -79,20 +103,34 @@ impl FeedFetches {
     }
 
     /// Keeps the parts that a pull has left. It may have got nothing only because it has waited behind earlier windows.
-    pub(super) fn on_interrupted(&mut self, peer: NodeId, scope: &Scope, parts: Vec<FeedPart>, has_fetched: bool) {
+    pub(super) fn on_interrupted(
+        &mut self,
+        peer: NodeId,
+        scope: &Scope,
+        parts: Vec<FeedPart>,
+        has_fetched: bool,
+        now: Instant,
+    ) {
         if !parts.is_empty()
             && let Some(fetch) = self.0.get_mut(scope)
         {
             fetch.fruitless = if has_fetched { 0 } else { fetch.fruitless + 1 };
-            fetch.rest = (fetch.fruitless < FRUITLESS_MAX).then_some((peer, parts));
+            fetch.rest = (fetch.fruitless < FRUITLESS_MAX).then_some(Rest { peer, parts, interrupted_at: now });
         }
     }
 }
 
 impl Throughput {
-    pub(super) fn on_window(&mut self, bytes: usize, wait: Duration) {
+    pub(super) fn on_window(&mut self, bytes: usize, wait: Duration, now: Instant) {
+        self.first_arrived_at.get_or_insert(now);
         self.bytes += bytes as u64;
         self.quickest = Some(self.quickest.map_or(wait, |quickest| quickest.min(wait)));
+    }
+
+    pub(super) fn on_stored(&mut self, now: Instant) {
+        if let Some(arrived_at) = self.first_arrived_at {
+            self.stored_in.get_or_insert(now.since(arrived_at));
+        }
     }
 
     /// How long a window waits behind the others in flight, by design.
@@ -105,13 +143,14 @@ impl Throughput {
         if self.quickest.is_none() {
             return FIRST_WINDOW_BYTES;
         }
-        let in_flight = u128::from(self.bytes) * self.planned_wait().as_micros() / elapsed.as_micros().max(1);
+        let cycle = self.planned_wait() + self.stored_in.unwrap_or_default();
+        let in_flight = u128::from(self.bytes) * cycle.as_micros() / elapsed.as_micros().max(1);
         u32::try_from(in_flight / windows as u128).unwrap_or(u32::MAX).max(WINDOW_BYTES_MIN)
     }
 }
 
 /// Divides what a window has left of `asked` into at most `count` parts, each with room for at least `documents`.
-/// `next` is the peer's cursor. One that does not advance ends the part, so that a peer cannot keep the pull running.
+/// `next` is the peer's cursor. One that does not advance within the part ends it.
 pub(super) fn divide_rest(asked: FeedPart, next: &[u8], documents: usize, count: usize) -> Vec<FeedPart> {
     let Some(rest) = FeedPart::decode(next) else { return Vec::new() };
     let Positions { after, until } = rest.positions;

@@ -119,11 +119,12 @@ impl Pulls {
         session: SessionId,
         scope: &Scope,
         state: Option<&PeerScope>,
+        now: Instant,
     ) -> Vec<PullTask> {
         // Once a node has caught up, what it lacks of a peer's count can be documents that it has purged.
         let usable = state.filter(|state| !state.is_fetched && cx.sessions.abilities(session).serves_feed);
         let theirs = usable.and_then(|state| state.theirs).map(|theirs| theirs.count);
-        let parts = self.feeds.begin(peer, scope, cx.replica.index().root(scope).count, theirs);
+        let parts = self.feeds.begin(peer, scope, cx.replica.index().root(scope).count, theirs, now);
         parts.into_iter().map(PullTask::Feed).collect()
     }
 
@@ -272,14 +273,14 @@ impl Pulls {
         }
     }
 
-    pub(super) fn on_session_closed(&mut self, peer: NodeId) {
+    pub(super) fn on_session_closed(&mut self, peer: NodeId, now: Instant) {
         let closed: Vec<Pull> = self.pulls.extract_if(.., |pull| pull.peer == peer).collect();
-        self.on_interrupted(&closed);
+        self.on_interrupted(&closed, now);
     }
 
-    fn on_interrupted(&mut self, pulls: &[Pull]) {
+    fn on_interrupted(&mut self, pulls: &[Pull], now: Instant) {
         for pull in pulls {
-            self.feeds.on_interrupted(pull.peer, &pull.scope, pull.feed_parts().collect(), pull.has_fetched());
+            self.feeds.on_interrupted(pull.peer, &pull.scope, pull.feed_parts().collect(), pull.has_fetched(), now);
         }
     }
 
@@ -291,7 +292,7 @@ impl Pulls {
         for _ in &expired {
             cx.stats.dropped("repair without progress");
         }
-        self.on_interrupted(&expired);
+        self.on_interrupted(&expired, now);
         expired
     }
 
@@ -338,7 +339,8 @@ impl Pulls {
 
             let request = self.next_request();
             let pull = &mut self.pulls[index];
-            if !requests::send(cx, pull, request, &task, now) {
+            let budget = if is_paced { self.budget.as_ref() } else { None };
+            if !requests::send(cx, pull, request, &task, budget, now) {
                 continue;
             }
 

@@ -11,6 +11,7 @@
 //! 3. [`send`] checks once more, since a push may have brought the changes meanwhile, and requests what is lacking.
 
 use super::pull::{Landmarks, Pull, PullTask};
+use super::sources::Budget;
 use crate::documents::{Document, DocumentId};
 use crate::engine::context::Context;
 use crate::faults::planted;
@@ -69,6 +70,7 @@ pub(super) fn send(
     pull: &Pull,
     request: u32,
     task: &PullTask,
+    budget: Option<&Budget>,
     now: Instant,
 ) -> bool {
     let session = pull.session;
@@ -92,7 +94,8 @@ pub(super) fn send(
             }
         }
         PullTask::Feed(part) => {
-            let bytes_max = pull.feed_window_bytes(now);
+            // The budget of a paced pull pays for a window of its own size, whatever is asked for.
+            let bytes_max = budget.map_or_else(|| pull.feed_window_bytes(now), Budget::window_bytes);
             cx.send_hint(session, &scope, &Hint::Fetch { request, part: *part, bytes_max });
         }
         PullTask::Range { prefix, after } => {

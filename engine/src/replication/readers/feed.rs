@@ -17,8 +17,8 @@ use crate::wire::hint::{FeedPart, Positions};
 
 /// Hardly any change is smaller, so a window has no room for more documents than this size allows.
 const CHANGE_BYTES: usize = 128;
-/// A window skips at most this many documents of the other scope for each that it could hold.
-const SKIPPED_PER_DOCUMENT: usize = 16;
+/// One window looks at no more updates than this, most of which can be of the other scope.
+const VISITED_MAX: usize = 32 << 10;
 
 /// A peer's request for the next window of a part.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl FeedPage {
         let mut rest = Positions { after: until, until };
         let updates = index.keys_after(after).take_while(|(position, _)| *position <= until);
         for (visited, (position, key)) in updates.enumerate() {
-            if documents.len() == documents_max || visited == documents_max * SKIPPED_PER_DOCUMENT {
+            if documents.len() == documents_max || visited == VISITED_MAX {
                 rest.after = position - 1;
                 break;
             }

@@ -156,6 +156,11 @@ pub(super) enum InEvent<'a> {
         scope: Scope,
         hint: Hint,
     },
+    /// The peer is catching up, and the counts of writes show that this node lacks none in the scope.
+    NothingMissing {
+        peer: NodeId,
+        scope: &'a Scope,
+    },
     /// The replica has searched a local log for a peer's heads.
     Searched {
         ticket: Ticket,
@@ -308,6 +313,11 @@ impl Repair {
             InEvent::Searched { ticket, document, landmarks } => {
                 self.pulls.on_searched(ticket, document, landmarks, now);
                 self.drive_pulls(cx, now);
+            }
+            InEvent::NothingMissing { peer, scope } => {
+                if let Some(state) = self.peers.get_mut(peer, scope) {
+                    hints::keep_waiting(state, cx.replica.index().root(scope).count);
+                }
             }
             InEvent::Arriving(session) => self.pulls.on_arriving(session, now),
 
@@ -816,7 +826,9 @@ impl Repair {
             Hint::AskRoot { .. } if cx.replica.has_awaited_replay_since(now) => return,
             Hint::AskRoot { number } => Hint::Root { number, root: cx.replica.index().root(scope) },
             Hint::AskMore { request, rest } => Hint::Answer { request, answer: hints::news(cx, scope, rest) },
-            Hint::Ask { request, may_wait: true, .. } if self.pulls.is_catching_up(scope, now) => {
+            Hint::Ask { request, may_wait: true, .. }
+                if self.pulls.is_catching_up(scope, now) || self.pulls.is_amid_feed(scope, now) =>
+            {
                 Hint::Answer { request, answer: Answer::Busy }
             }
             Hint::Ask { request, settled, .. } => {

@@ -23,7 +23,7 @@ use crate::replication::{DurableEdit, Effect, Origin, Ticket};
 use crate::sometimes;
 use crate::time::Instant;
 use crate::wire::counts::{Counts, WriteNumber};
-use crate::wire::hint::Hint;
+use crate::wire::hint::{Answer, Hint};
 use crate::wire::history::{HistoryMessage, Progress, TreeReport};
 use crate::wire::{DocumentChanges, Frame, Incoming, Packet, Root, count_changes};
 
@@ -137,7 +137,16 @@ impl<D: Document> Engine<D> {
             {
                 self.stats.dropped("request of a stranger for doubtful documents");
             }
-            Incoming::Hint(scope, hint) => self.run_repair(repair::InEvent::Hint { peer, session, scope, hint }, now),
+            Incoming::Hint(scope, hint) => {
+                let is_busy = matches!(hint, Hint::Answer { answer: Answer::Busy, .. });
+                if is_busy
+                    && self.local.scopes.contains(&scope)
+                    && self.counting.gaps(self.peers(), &scope, now).is_empty()
+                {
+                    self.run_repair(repair::InEvent::NothingMissing { peer, scope: &scope }, now);
+                }
+                self.run_repair(repair::InEvent::Hint { peer, session, scope, hint }, now);
+            }
             Incoming::Counts(message) => {
                 self.run_counting(counting::InEvent::Message { peer, via: Via::Stream, message }, now);
             }

@@ -341,6 +341,29 @@ fn a_feed_crosses_a_very_slow_link_once_and_delays_no_push_for_long() {
 }
 
 #[test]
+fn a_new_node_lists_its_documents_only_for_a_peer_that_lacks_a_write() {
+    const DOCUMENTS: usize = 6_000;
+    let mut cluster = zones(1, 0);
+    fill(&mut cluster, DOCUMENTS, 100);
+    link(&mut cluster).bytes_per_second = Some(8_000);
+    cluster.start(1, Disk::new());
+
+    cluster.run(90_000);
+    assert!(link(&mut cluster).count(&COMPARISONS).1 < 20_000, "{:?}", link(&mut cluster).count(&COMPARISONS));
+
+    // The push is lost.
+    link(&mut cluster).stalled.insert((1, 0));
+    write(&mut cluster, 1, DOCUMENTS..DOCUMENTS + 1, 0);
+    link(&mut cluster).stalled.clear();
+    let has_write = |cluster: &Cluster| cluster.nodes[0].engine.summary(&note(DOCUMENTS)).is_some();
+    cluster.run_until(120_000, has_write);
+    assert!(has_write(&cluster));
+
+    cluster.run_until(600_000, is_equal);
+    assert!(is_equal(&cluster));
+}
+
+#[test]
 fn a_feed_fills_a_long_link_wherever_its_data_is() {
     let mut cluster = zones(1, 0);
     fill(&mut cluster, 4_000, 0);

@@ -82,7 +82,7 @@ impl FeedFetches {
         // Any pull of the scope fetches those documents, so only the next one may resume.
         if let Some(rest) = self.0.get_mut(scope).and_then(|fetch| fetch.rest.take())
             && rest.peer == peer
-            && now.since(rest.interrupted_at) <= RESUMED_WITHIN
+            && rest.is_recent(now)
             && has_more_than(ours)
         {
             upkeep!("feed fetch resumed");
@@ -102,6 +102,11 @@ impl FeedFetches {
         vec![FeedPart::WHOLE]
     }
 
+    /// Whether an interrupted fetch of the scope is about to resume.
+    pub(super) fn is_interrupted(&self, scope: &Scope, now: Instant) -> bool {
+        self.0.get(scope).and_then(|fetch| fetch.rest.as_ref()).is_some_and(|rest| rest.is_recent(now))
+    }
+
     /// Keeps the parts that a pull has left. It may have got nothing only because it has waited behind earlier windows.
     pub(super) fn on_interrupted(
         &mut self,
@@ -117,6 +122,12 @@ impl FeedFetches {
             fetch.fruitless = if has_fetched { 0 } else { fetch.fruitless + 1 };
             fetch.rest = (fetch.fruitless < FRUITLESS_MAX).then_some(Rest { peer, parts, interrupted_at: now });
         }
+    }
+}
+
+impl Rest {
+    fn is_recent(&self, now: Instant) -> bool {
+        now.since(self.interrupted_at) <= RESUMED_WITHIN
     }
 }
 

@@ -6,7 +6,7 @@
 //! | Answer | When | The pull then |
 //! |---|---|---|
 //! | `Same` | the [settled roots](crate::replication::Settled) are equal, so only pushes on their way differ | ends |
-//! | `Busy` | the peer is catching up itself | ends, up to [`BUSY_ANSWERS_MAX`] times in a row |
+//! | `Busy` | the peer is catching up itself | ends; while writes are missing, up to [`BUSY_ANSWERS_MAX`] times in a row |
 //! | `News` | otherwise; it lists what has changed since the asker last had all of the peer's data | fetches that |
 //!
 //! For news, the peer remembers for each asker the index position up to which the asker had everything.
@@ -124,6 +124,15 @@ pub(super) fn news(cx: &Context<'_, impl Document>, scope: &Scope, Positions { a
     }
 
     Answer::News { root: index.root(scope), documents, rest }
+}
+
+/// Lifts the limit on `Busy` answers while the peer has fewer documents than `ours`. Call it if no write is missing.
+///
+/// A peer that fetches a [feed](super::feed) has a part of every range. A comparison would make it list all that it has.
+pub(super) fn keep_waiting(state: &mut PeerScope, ours: u64) {
+    if state.theirs.is_some_and(|theirs| theirs.count < ours) {
+        state.postponed_comparisons = state.postponed_comparisons.min(1);
+    }
 }
 
 /// Decides whether a pull goes on to compare sums, once it has fetched what the hints named.

@@ -93,6 +93,12 @@ impl Pulls {
         })
     }
 
+    /// Whether the fetch of a feed has begun and not ended, even if it makes no progress at the moment.
+    pub(super) fn is_amid_feed(&self, scope: &Scope, now: Instant) -> bool {
+        let is_running = self.iter().any(|pull| pull.scope == *scope && pull.feed_parts().next().is_some());
+        is_running || self.feeds.is_interrupted(scope, now)
+    }
+
     /// The pull that waits for the answer to this request.
     pub(super) fn awaiting(&mut self, peer: NodeId, request: u32) -> Option<&mut Pull> {
         self.pulls.iter_mut().find(|pull| pull.peer == peer && pull.awaits(request))

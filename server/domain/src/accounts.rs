@@ -88,6 +88,8 @@ pub use self::session::{SESSION_MS, Session, SessionKey};
 pub use self::share::{DocumentShare, Receiver};
 pub use self::throttle::{HOST_TRIES_MAX, TRIES_MAX, Tries};
 pub use self::time_zone::time_zones;
+#[doc(hidden)]
+pub use self::token::can_connect_leaf;
 pub use self::token::{SCOPES_MAX, TOKEN_NAME_BYTES_MAX, TOKENS_A_USER_MAX, Token, TokenScope};
 pub use self::user::{EMAIL_BYTES_MAX, MEMBERSHIPS_MAX, TEXT_BYTES_MAX, USERNAME_CHARS_MAX, User};
 pub use self::user_limits::UserLimits;

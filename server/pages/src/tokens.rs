@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use knot_api::build;
 use knot_domain::accounts::{
     AccountError, Caller, Grants, LoginFrom, NewToken, Permission, Secret, TOKEN_NAME_BYTES_MAX, Token,
+    can_connect_leaf,
 };
 use knot_routes::api::auth::login_from;
 use knot_routes::api::error::ApiError;
@@ -97,8 +98,8 @@ struct RevealedToken {
 
 impl RevealedToken {
     async fn new(api: &Shared, token: Token, secret: &Secret, is_kept: bool) -> Self {
-        let is_unlimited = token.scopes.is_empty() && api.accounts.directory().token_grants(&token.id).is_none();
-        let connects_leaf = api.leaf_role.hub().is_ok() && (is_unlimited || token.scopes.contains("leaf"));
+        let is_allowed = can_connect_leaf(&token.scopes, api.accounts.directory().token_grants(&token.id));
+        let connects_leaf = is_allowed && api.leaf_role.hub().is_ok();
         let url = api.handle.query(|engine, _| engine.me().record.url.clone()).await.ok();
         let url = url.filter(|url| connects_leaf && !url.is_empty());
         let origin = url.map(|url| origin_section(&url, secret, api.cluster_pin().map(|pin| pin.to_string())));

@@ -147,6 +147,13 @@ impl Token {
     }
 }
 
+/// Whether a token with these limits can connect a leaf.
+#[must_use]
+pub fn can_connect_leaf(scopes: &BTreeSet<String>, grants: Option<&Grants>) -> bool {
+    let is_unlimited = scopes.is_empty() && grants.is_none();
+    is_unlimited || scopes.iter().any(|scope| scope.parse() == Ok(TokenScope::Leaf))
+}
+
 /// A token allows the union of its scopes, within its user's permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenScope {

@@ -173,8 +173,8 @@ impl DocumentWriter {
         let needs_settings = options.needs_settings() && requests.iter().any(|request| request.edit != Edit::Delete);
         self.ensure_writable(requests.iter().map(document_of), needs_settings).await?;
 
-        let rules = self.rules.for_group(by, requests.iter().map(document_of)).await?;
-        if !matches!(options.mode, Mode::Backup) && !rules.is_empty() {
+        let is_restore = matches!(options.mode, Mode::Backup);
+        if !is_restore && !self.rules.for_group(by, requests.iter().map(document_of)).await?.is_empty() {
             let outcomes = Box::pin(self.write_in_rounds(by, requests, options)).await?;
             let outcomes = merge_outcomes(refusals, &mut outcomes.into_iter());
             return Ok(ready(Ok(outcomes)).boxed());

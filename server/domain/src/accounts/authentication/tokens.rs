@@ -21,7 +21,7 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::rights::{self, Decisions, Restrictions};
 use crate::accounts::secret::Secret;
 use crate::accounts::store::IndexedStore;
-use crate::accounts::token::{OWNER, TOKENS_A_USER_MAX, Token};
+use crate::accounts::token::{OWNER, TOKENS_A_USER_MAX, Token, can_connect_leaf};
 use crate::accounts::usage::CountedRequest;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
@@ -61,8 +61,7 @@ pub struct NewToken {
 impl NewToken {
     /// Creates the token's secret from random bytes.
     pub(super) fn secret(&self, random: [u8; 32]) -> Secret {
-        let is_unlimited = self.scopes.is_empty() && self.grants.is_none();
-        let connects_leaf = is_unlimited || self.scopes.contains("leaf");
+        let connects_leaf = can_connect_leaf(&self.scopes, self.grants.as_ref());
         Secret::fresh_token(random, if connects_leaf { self.cluster_pin } else { None })
     }
 }

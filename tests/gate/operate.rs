@@ -64,6 +64,19 @@ fn openssl_verifies_each_self_signed_certificate_of_one_file() {
 }
 
 #[test]
+fn local_commands_reach_a_server_on_all_addresses_while_ipv6_is_disabled() {
+    let shell = Shell::new();
+    if !shell.command("unshare --net ip link set lo up").output().unwrap().status.success() {
+        return skip("a machine without IPv6", &["unshare"], "a private network needs root");
+    }
+
+    let machine = "ip link set lo up && echo 1 > /proc/sys/net/ipv6/conf/lo/disable_ipv6";
+    let variables = "KNOT_LISTEN=[::]:3000 KNOT_DATA_DIR=data KNOT_SPACES_RUNTIME=none";
+    let commands = r#"knot server > log 2>&1 & trap "kill $!; wait" EXIT; knot wait --timeout 30s && knot ping"#;
+    shell.run(&format!("{variables} unshare --net sh -c '{machine} || exit; {commands}'"));
+}
+
+#[test]
 fn every_client_finds_the_authorities_of_debian_and_fedora() {
     let shell = Shell::new();
     if !shell.command("unshare --mount mount -t tmpfs none /etc").output().unwrap().status.success() {

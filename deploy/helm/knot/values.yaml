@@ -49,8 +49,6 @@ wildcardDomain: ""
 certificateNames: []
 # The DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local
-# "[::]" accepts IPv4 and IPv6. If the nodes' kernel has no IPv6 at all, use 0.0.0.0.
-listenAddress: "[::]"
 # The addresses or networks that may set X-Forwarded-For, such as those of an ingress controller that terminates TLS.
 trustedProxies: []
 

@@ -4,10 +4,11 @@ mod boxed;
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
@@ -97,8 +98,7 @@ impl Network for OsNetwork {
     type Stream = TcpStream;
 
     async fn bind(&self, to: SocketAddr) -> io::Result<Arc<UdpSocket>> {
-        let socket = Socket::new(Domain::for_address(to), Type::DGRAM, Some(Protocol::UDP))?;
-        dual_stack(&socket, to)?;
+        let (socket, to) = socket_for(to, |domain| Socket::new(domain, Type::DGRAM, Some(Protocol::UDP)))?;
 
         // The socket also works with the system's default sizes, so a failure is ignored.
         let _ = socket.set_recv_buffer_size(DATAGRAM_BUFFER_BYTES);
@@ -224,8 +224,7 @@ async fn connect(to: SocketAddr, segment_bytes: Option<u32>) -> io::Result<TcpSt
 }
 
 fn listener(on: SocketAddr) -> io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(on), Type::STREAM, Some(Protocol::TCP))?;
-    dual_stack(&socket, on)?;
+    let (socket, on) = socket_for(on, |domain| Socket::new(domain, Type::STREAM, Some(Protocol::TCP)))?;
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&on.into())?;
@@ -233,12 +232,26 @@ fn listener(on: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Lets a socket on `[::]` accept IPv4 too, and keeps any other IPv6 socket to IPv6.
-fn dual_stack(socket: &Socket, to: SocketAddr) -> io::Result<()> {
-    if to.is_ipv6() {
-        socket.set_only_v6(!to.ip().is_unspecified())?;
+/// Opens a socket for a local address, and returns it with the address to bind.
+///
+/// `[::]` stands for all addresses: it includes IPv4, and becomes `0.0.0.0` on a kernel without IPv6. A socket for any
+/// other IPv6 address keeps to IPv6.
+fn socket_for(address: SocketAddr, open: impl Fn(Domain) -> io::Result<Socket>) -> io::Result<(Socket, SocketAddr)> {
+    if address.is_ipv4() {
+        return Ok((open(Domain::IPV4)?, address));
     }
-    Ok(())
+
+    let is_wildcard = address.ip().is_unspecified();
+    match open(Domain::IPV6) {
+        Ok(socket) => {
+            socket.set_only_v6(!is_wildcard)?;
+            Ok((socket, address))
+        }
+        Err(error) if is_wildcard && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            Ok((open(Domain::IPV4)?, (Ipv4Addr::UNSPECIFIED, address.port()).into()))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Sets the options of every connection: no delay, and keepalive.
@@ -263,6 +276,20 @@ mod tests {
     async fn accepted(mut listener: OsListener) -> (TcpStream, TcpStream) {
         let opened = OsNetwork.connect(listener.local_addr().expect("it is bound")).await.expect("it listens");
         (listener.accept().await.expect("a stream waits").0, opened)
+    }
+
+    #[test]
+    fn without_ipv6_only_the_wildcard_address_falls_back_to_ipv4() {
+        let address_for = |address: &str, ipv6_error: Errno| {
+            let open = |domain| match domain {
+                Domain::IPV6 => Err(ipv6_error.into()),
+                _ => Socket::new(domain, Type::STREAM, None),
+            };
+            socket_for(address.parse().unwrap(), open).ok().map(|(_, address)| address.to_string())
+        };
+        assert_eq!(address_for("[::]:3000", Errno::AFNOSUPPORT).as_deref(), Some("0.0.0.0:3000"));
+        assert_eq!(address_for("[::1]:3000", Errno::AFNOSUPPORT), None);
+        assert_eq!(address_for("[::]:3000", Errno::MFILE), None);
     }
 
     #[tokio::test]

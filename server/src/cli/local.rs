@@ -1,5 +1,6 @@
 //! Locates the local server from its configuration.
 
+use std::net::{Ipv6Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use knot_node::storage::{SecretError, read_admin_token};
@@ -70,7 +71,7 @@ fn may_receive_admin_token(args: &ClientArgs, endpoint: &Endpoint) -> bool {
 
 /// Looks for a relative path in the working directory, and then in the configuration's `folder`, where the server has
 /// probably started.
-fn resolve_path(path: &Path, folder: Option<&Path>) -> PathBuf {
+pub(super) fn resolve_path(path: &Path, folder: Option<&Path>) -> PathBuf {
     let Some(folder) = folder else { return path.to_owned() };
     let beside = folder.join(path);
     if !path.exists() && beside.exists() { beside } else { path.to_owned() }
@@ -87,13 +88,18 @@ fn local_url(config: &Config) -> String {
     }
 }
 
-/// Replaces a wildcard address with loopback.
+/// Replaces a wildcard address with loopback. A server on `[::]` also accepts IPv4.
 fn reachable(listen: &HostPort) -> HostPort {
     match listen.ip() {
-        Some(ip) if ip.is_unspecified() && ip.is_ipv6() => HostPort::new("::1", listen.port()),
+        Some(ip) if ip.is_unspecified() && ip.is_ipv6() && has_ipv6_loopback() => HostPort::new("::1", listen.port()),
         Some(ip) if ip.is_unspecified() => HostPort::new("127.0.0.1", listen.port()),
         _ => listen.clone(),
     }
+}
+
+/// The kernel may lack IPv6, and containers often have it disabled.
+fn has_ipv6_loopback() -> bool {
+    UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok()
 }
 
 #[cfg(test)]
@@ -120,7 +126,8 @@ mod tests {
         };
         assert_eq!(url(""), "http://127.0.0.1:3000");
         assert_eq!(url("[server]\nlisten = '0.0.0.0:3000'"), "https://127.0.0.1:3000");
-        assert_eq!(url("[server]\nlisten = '[::]:3000'"), "https://[::1]:3000");
+        let loopback = if has_ipv6_loopback() { "[::1]" } else { "127.0.0.1" };
+        assert_eq!(url("[server]\nlisten = '[::]:3000'"), format!("https://{loopback}:3000"));
         let own = "[server]\nlisten = ':3000'\nurl = 'https://k.internal'\n[server.tls]\ncert_file='c'\nkey_file='k'";
         assert_eq!(url(own), "https://k.internal");
     }

@@ -67,7 +67,7 @@ volumeMounts:
   valueFrom:
     fieldRef: {fieldPath: metadata.name}
 - {name: KNOT_ZONE, value: {{ quote .zone.name }}}
-- {name: KNOT_LISTEN, value: "{{ $values.listenAddress }}:3000"}
+- {name: KNOT_LISTEN, value: "[::]:3000"}
 - {name: KNOT_URL, value: {{ .zone.url | default $serviceUrl | quote }}}
 {{- with $values.wildcardDomain }}
 - {name: KNOT_WILDCARD_DOMAIN, value: {{ quote . }}}
@@ -82,11 +82,11 @@ volumeMounts:
 {{- end }}
 - {name: KNOT_CLUSTER_NAME, value: {{ quote $values.clusterName }}}
 - {name: KNOT_CLUSTER_KEY_FILE, value: /run/knot/key}
-- {name: KNOT_CLUSTER_BIND_ADDR, value: "{{ $values.listenAddress }}:3100"}
+- {name: KNOT_CLUSTER_BIND_ADDR, value: "[::]:3100"}
 - {name: KNOT_CLUSTER_ADVERTISE_ADDR, value: "$(KNOT_NAME).{{ include "knot.name" .root }}-peers:3100"}
 - {name: KNOT_CLUSTER_PEERS, value: {{ include "knot.peers" .root | quote }}}
 {{- if $values.metrics.separatePort }}
-- {name: KNOT_METRICS_LISTEN, value: "{{ $values.listenAddress }}:9300"}
+- {name: KNOT_METRICS_LISTEN, value: "[::]:9300"}
 {{- end }}
 {{- with include "knot.backupEnv" $values.backup | trim }}
 {{ . }}

@@ -44,6 +44,7 @@ pub use self::origin::OriginConfig;
 use self::raw::RawSettings;
 pub use self::retention::HISTORY;
 pub use self::settings::{SETTINGS, Setting, Settings};
+pub(crate) use self::source::read as read_file;
 pub use self::source::{known_variables, unknown_variables};
 #[expect(deprecated, reason = "keeps a released name at its path")]
 pub use crate::compat::Loaded;

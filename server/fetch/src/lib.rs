@@ -1,7 +1,7 @@
 //! HTTP requests to other services: an identity provider, a certificate authority, or an object store.
 //!
-//! Their libraries bring no HTTP client of their own. All three thus trust the same authorities, use the same proxy, and
-//! have limits on time and size.
+//! Their libraries bring no HTTP client of their own. All three thus trust the same authorities, use the same proxy,
+//! and have limits on time and size.
 //!
 //! This crate is internal, and any release can change it.
 

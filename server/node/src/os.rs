@@ -3,6 +3,10 @@
 //! No other module of the server names an operating system or reads `/proc`; `tests/repository/tidy.rs` checks that.
 //! The network check is a program of its own, so it has its own such module.
 
+use std::io;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
 #[cfg(not(target_os = "linux"))]
 use self::fallback as system;
 #[cfg(target_os = "linux")]
@@ -11,6 +15,12 @@ pub use self::system::{HAS_LAUNCHD, OPEN_FILES_MAX, abstract_socket, limit_memor
 pub(crate) use self::system::{
     interface_addresses, preallocates, read_cached, routed_networks, set_user_timeout, uncache, update_free_space,
 };
+
+/// Limits a resource of this process for good. A lower limit stays.
+pub fn lower_limit(resource: Resource, limit: u64) -> io::Result<()> {
+    let limit = Some(getrlimit(resource).current.map_or(limit, |current| current.min(limit)));
+    Ok(setrlimit(resource, Rlimit { current: limit, maximum: limit })?)
+}
 
 #[cfg(target_os = "linux")]
 mod linux {
@@ -22,7 +32,7 @@ mod linux {
     use std::time::Duration;
 
     use rustix::fs::FsWord;
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    use rustix::process::Resource;
     use socket2::SockRef;
     use tokio::net::TcpStream;
 
@@ -43,8 +53,7 @@ mod linux {
 
     /// Makes this process abort before it uses much more memory than this. Here, that limits its address space.
     pub fn limit_memory(bytes: u64) -> io::Result<()> {
-        let limit = Some(getrlimit(Resource::As).current.map_or(bytes, |current| current.min(bytes)));
-        Ok(setrlimit(Resource::As, Rlimit { current: limit, maximum: limit })?)
+        super::lower_limit(Resource::As, bytes)
     }
 
     /// The resident memory of this process.

@@ -1,4 +1,4 @@
-//! Explains the errors that the sandbox of knot's systemd unit causes.
+//! Adds a hint to a file error if knot's systemd unit has caused it.
 //!
 //! The unit hides some folders from the server, and makes most others read-only. An operator who looks at the same path
 //! in a shell sees nothing wrong, so the error must name the unit's setting.

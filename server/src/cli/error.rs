@@ -1,6 +1,6 @@
 //! Errors and exit codes of commands.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use knot_domain::leaves::Problem;
@@ -123,6 +123,11 @@ pub enum CliError {
 }
 
 impl CliError {
+    /// The failure of an operation on a file, such as "cannot read PATH: REASON".
+    pub(super) fn cannot(verb: &str, path: &Path, source: std::io::Error) -> Self {
+        Self::Io { what: format!("cannot {verb} {}", path.display()), source }
+    }
+
     pub(super) fn exit(&self) -> Exit {
         match self {
             Self::Client(error) => error.exit(),

@@ -56,7 +56,7 @@ pub(super) fn read() -> Result<BTreeMap<String, String>, CliError> {
         Ok(bytes) => serde_json::from_slice(&bytes)
             .map_err(|_| CliError::Usage(format!("{} is damaged: remove it and log in again", path.display()))),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(BTreeMap::new()),
-        Err(source) => Err(CliError::Io { what: format!("cannot read {}", path.display()), source }),
+        Err(source) => Err(CliError::cannot("read", &path, source)),
     }
 }
 
@@ -69,7 +69,7 @@ fn save(path: Option<PathBuf>, content: &impl Serialize) -> Result<(), CliError>
         return Err(CliError::Usage("there is no home folder to keep the session in: set HOME".to_owned()));
     };
 
-    let failed = |source| CliError::Io { what: format!("cannot write {}", path.display()), source };
+    let failed = |source| CliError::cannot("write", &path, source);
     path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
     serde_json::to_vec(content).map_err(Into::into).and_then(|json| write_private(&path, &json)).map_err(failed)
 }

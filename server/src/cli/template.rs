@@ -133,7 +133,7 @@ fn read(file: &Path) -> Result<Map<String, Value>, CliError> {
 }
 
 fn read_bytes(file: &Path) -> Result<Vec<u8>, CliError> {
-    let failed = |source| CliError::Io { what: format!("cannot read {}", file.display()), source };
+    let failed = |source| CliError::cannot("read", file, source);
     let mut from: Box<dyn Read> =
         if is_standard(file) { Box::new(std::io::stdin()) } else { Box::new(File::open(file).map_err(failed)?) };
 

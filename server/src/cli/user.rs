@@ -315,7 +315,7 @@ fn public_keys(file: &Path) -> Result<Vec<String>, CliError> {
     const FILE_BYTES_MAX: u64 = 1 << 20;
     let mut bytes = Vec::new();
     let read = File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|source| CliError::Io { what: format!("cannot read {}", file.display()), source })?;
+    read.map_err(|source| CliError::cannot("read", file, source))?;
 
     let wrong = || {
         CliError::Usage(format!("{} is not a public key of OpenSSH; name the file that ends in .pub", file.display()))

@@ -89,8 +89,8 @@ impl Certificate {
         self.current().identity
     }
 
-    /// Reloads the files, and returns the identity if it is a new one. While they are invalid, the old certificate stays
-    /// in use, and only the first call with each error fails.
+    /// Reloads the files, and returns the identity if it is a new one. While they are invalid, the old certificate
+    /// stays in use, and only the first call with each error fails.
     pub fn renew(&self) -> Result<Option<Identity>, TlsError> {
         let outcome = self.reload();
         let problem = outcome.as_ref().err().map(|error| Problem {

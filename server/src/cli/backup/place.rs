@@ -20,29 +20,37 @@ pub(super) enum Place {
     Object(Bucket, S3Url),
 }
 
+/// What the argument of a command names.
+enum Named {
+    Local,
+    Object(S3Url),
+    Folder(S3Url),
+}
+
 impl Place {
     /// `config` is the file that says how to reach S3.
     pub(super) fn for_writing(argument: &Path, config: Option<&Path>) -> Result<Self, CliError> {
         match parse(argument)? {
-            None => Ok(Self::Local(argument.to_owned())),
-            Some(url) if is_folder(argument, &url) => Err(CliError::Usage("name a file in the folder".to_owned())),
-            Some(url) => Ok(Self::Object(open(&url, config)?, url)),
+            Named::Local => Ok(Self::Local(argument.to_owned())),
+            Named::Object(url) => Ok(Self::Object(open(&url, &Settings::load(config)?)?, url)),
+            Named::Folder(_) => Err(CliError::Usage("name a file in the folder".to_owned())),
         }
     }
 
     /// A folder in S3 stands for its newest scheduled backup, or for that of `zone`.
     pub(super) fn for_reading(argument: &Path, zone: Option<&str>, config: Option<&Path>) -> Result<Self, CliError> {
         match parse(argument)? {
-            Some(folder) if is_folder(argument, &folder) => {
-                let bucket = open(&folder, config)?;
+            Named::Local | Named::Object(_) if zone.is_some() => {
+                Err(CliError::Usage("--from-zone needs a folder such as s3://BUCKET/FOLDER/".to_owned()))
+            }
+            Named::Local => Ok(Self::Local(argument.to_owned())),
+            Named::Object(url) => Ok(Self::Object(open(&url, &Settings::load(config)?)?, url)),
+            Named::Folder(folder) => {
+                let bucket = open(&folder, &Settings::load(config)?)?;
                 let url = newest(&bucket, &folder, zone)?;
                 eprintln!("reading {}", printable(&url.to_string()));
                 Ok(Self::Object(bucket, url))
             }
-            Some(_) | None if zone.is_some() => {
-                Err(CliError::Usage("--from-zone needs a folder such as s3://BUCKET/FOLDER/".to_owned()))
-            }
-            Some(_) | None => Self::for_writing(argument, config),
         }
     }
 
@@ -89,15 +97,13 @@ impl Place {
 
 /// `knot backup list`. Without a URL, it lists the configured folder.
 pub(super) fn list(url: Option<S3Url>, config: Option<&Path>, as_json: bool) -> Result<(), CliError> {
-    let folder = match url {
-        Some(url) => url,
-        None => match Settings::load(config)?.config.backup.and_then(|backup| backup.s3) {
-            Some((url, _)) => url,
-            None => return Err(CliError::Usage("name a folder such as s3://BUCKET/FOLDER".to_owned())),
-        },
+    let settings = Settings::load(config)?;
+    let configured = settings.config.backup.as_ref().and_then(|backup| backup.s3.as_ref());
+    let Some(folder) = url.as_ref().or(configured.map(|(url, _)| url)) else {
+        return Err(CliError::Usage("name a folder such as s3://BUCKET/FOLDER".to_owned()));
     };
 
-    let objects = open(&folder, config)?.list(&folder).map_err(|error| cannot_list(&folder, &error))?;
+    let objects = open(folder, &settings)?.list(folder).map_err(|error| cannot_list(folder, &error))?;
     let rows = objects.iter().map(|object| (folder.join(&object.name).to_string(), object.bytes));
     if as_json {
         let data: Vec<_> = rows.map(|(url, bytes)| json!({"url": url, "bytes": bytes})).collect();
@@ -135,18 +141,14 @@ fn newest(bucket: &Bucket, folder: &S3Url, zone: Option<&str>) -> Result<S3Url, 
     }
 }
 
-/// Returns `None` for a local path.
-fn parse(argument: &Path) -> Result<Option<S3Url>, CliError> {
-    let url = argument.to_str().filter(|text| S3Url::is_meant(text));
-    url.map(str::parse).transpose().map_err(|message: String| CliError::Usage(printable(&message)))
+fn parse(argument: &Path) -> Result<Named, CliError> {
+    let Some(text) = argument.to_str().filter(|text| S3Url::is_meant(text)) else { return Ok(Named::Local) };
+    let url: S3Url = text.parse().map_err(|message: String| CliError::Usage(printable(&message)))?;
+    Ok(if url.key.is_empty() || text.ends_with('/') { Named::Folder(url) } else { Named::Object(url) })
 }
 
-fn is_folder(argument: &Path, url: &S3Url) -> bool {
-    url.key.is_empty() || argument.to_string_lossy().ends_with('/')
-}
-
-fn open(url: &S3Url, config: Option<&Path>) -> Result<Bucket, CliError> {
-    Bucket::open(url, &Settings::load(config)?.s3).map_err(|error| CliError::Usage(error.to_string()))
+fn open(url: &S3Url, settings: &Settings) -> Result<Bucket, CliError> {
+    Bucket::open(url, &settings.s3).map_err(|error| CliError::Usage(error.to_string()))
 }
 
 fn cannot_list(folder: &S3Url, error: &std::io::Error) -> CliError {

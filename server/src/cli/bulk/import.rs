@@ -89,7 +89,7 @@ struct Import<'a> {
 
 pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
     let client = Client::from_args(&args.client)?;
-    let unreadable = |source| CliError::Io { what: format!("cannot read {}", args.file.display()), source };
+    let unreadable = |source| CliError::cannot("read", &args.file, source);
     let (input, length) = args.open().map_err(unreadable)?;
     client.ensure_authenticated().await?;
 

@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use hyper::Method;
 use knot_api::automerge::{FileHistory, HISTORY_HEADER, file_path};
 use knot_node::os;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::Resource;
 use serde_json::json;
 
 use self::convert::{Converted, FILE_BYTES_MAX, FileError};
@@ -50,7 +50,7 @@ pub(super) async fn save(document: &Document, path: &Path, args: &ClientArgs) ->
     let bytes = answer.body.read(BODY_TIMEOUT).await.map_err(translate)?;
 
     let written = if is_stdout { write_stdout(&bytes) } else { fs::write(path, &bytes) };
-    written.map_err(|source| CliError::Io { what: format!("cannot write {}", path.display()), source })?;
+    written.map_err(|source| CliError::cannot("write", path, source))?;
     if let Some(reason) = omission_reason(&history) {
         eprintln!("the file has the value as one change, because {reason}");
     }
@@ -94,18 +94,17 @@ pub(super) fn run_parser() -> Result<(), CliError> {
 }
 
 fn parse_stdin() -> Result<Converted, FileError> {
-    lower_limit(Resource::Core, 0)?;
-    os::limit_memory(PARSER_MEMORY_GIB << 30).map_err(FileError::Unlimited)?;
-    lower_limit(Resource::Cpu, PARSER_CPU_SECONDS)?;
+    limit_resources().map_err(FileError::Unlimited)?;
 
     let mut file = Vec::new();
     io::stdin().lock().take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut file)?;
     convert::to_json(&file)
 }
 
-fn lower_limit(resource: Resource, limit: u64) -> Result<(), FileError> {
-    let limit = Some(getrlimit(resource).current.map_or(limit, |current| current.min(limit)));
-    setrlimit(resource, Rlimit { current: limit, maximum: limit }).map_err(|error| FileError::Unlimited(error.into()))
+fn limit_resources() -> io::Result<()> {
+    os::lower_limit(Resource::Core, 0)?;
+    os::limit_memory(PARSER_MEMORY_GIB << 30)?;
+    os::lower_limit(Resource::Cpu, PARSER_CPU_SECONDS)
 }
 
 fn write_stdout(bytes: &[u8]) -> io::Result<()> {

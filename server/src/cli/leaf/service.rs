@@ -5,7 +5,7 @@ mod definition;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::{env, fs, io};
+use std::{env, fs};
 
 use clap::Subcommand;
 use knot_node::os::HAS_LAUNCHD;
@@ -14,8 +14,9 @@ use knot_node::storage::write_private;
 use self::definition::{LABEL, Service};
 use super::connect::default_config;
 use crate::cli::error::CliError;
+use crate::cli::local::resolve_path;
 use crate::cli::output::{print, printable};
-use crate::config::{SETTINGS, Settings, host_name};
+use crate::config::{SETTINGS, Settings, host_name, read_file};
 
 const UNIT: &str = "knot-leaf.service";
 /// A service does not get the shell's variables, so its definition repeats those that a leaf needs.
@@ -68,39 +69,56 @@ pub(super) fn run(command: &ServiceCommand) -> Result<(), CliError> {
     }
 }
 
-/// Describes the service for a configuration, which must make a leaf without the help of variables.
+/// Describes the service that runs the leaf of a configuration.
 fn describe(config: &Path, home: &Path) -> Result<Service, CliError> {
-    let config = std::path::absolute(config).map_err(|source| cannot("find", config, source))?;
-    let not_a_leaf = || CliError::Usage(format!("{} is not a leaf's: run `knot leaf connect` first", config.display()));
-    if !config.exists() {
-        return Err(not_a_leaf());
-    }
+    let config = std::path::absolute(config).map_err(|source| CliError::cannot("find", config, source))?;
+    let settings = read_leaf_settings(&config, home)?;
+    let folder = working_folder(&settings.config.data_dir, config.parent().unwrap_or(home));
+    let program = env::current_exe().map_err(|source| CliError::cannot("find", Path::new("knot"), source))?;
 
-    let bytes = fs::read(&config).map_err(|source| cannot("read", &config, source))?;
-    let text = knot_node::text::decode(&bytes).map_err(|error| cannot("read", &config, io::Error::other(error)))?;
-    let variables = BTreeMap::from([("HOME".to_owned(), home.display().to_string())]);
-    let settings = Settings::parse(Some((&config, &text)), &variables, &host_name())?;
-    if settings.config.origin.is_none() {
-        return Err(not_a_leaf());
-    }
-    if let Some(setting) = SETTINGS.iter().find(|setting| env::var_os(setting.variable).is_some()) {
-        let (variable, file) = (setting.variable, config.display());
-        return Err(CliError::Usage(format!("the service would not get {variable}: move it into {file}, or unset it")));
-    }
-
-    // A relative `data_dir` must lead to the data that other commands find: here, or else beside the file.
-    let data_dir = &settings.config.data_dir;
-    let here = env::current_dir().ok().filter(|_| data_dir.is_relative() && data_dir.exists());
-    let folder = here.as_deref().or(config.parent()).unwrap_or(home);
-
-    let program = env::current_exe().map_err(|source| cannot("find", Path::new("knot"), source))?;
     let mut variables = Vec::new();
     for name in PASSED_ON {
         if let Some(value) = env::var_os(name) {
             variables.push((name, plain_text(Path::new(&value))?));
         }
     }
-    Ok(Service { program: plain_text(&program)?, config: plain_text(&config)?, folder: plain_text(folder)?, variables })
+    Ok(Service {
+        program: plain_text(&program)?,
+        config: plain_text(&config)?,
+        folder: plain_text(&folder)?,
+        variables,
+    })
+}
+
+/// Reads the configuration as the service will, without the shell's variables. Fails unless it describes a leaf.
+fn read_leaf_settings(config: &Path, home: &Path) -> Result<Settings, CliError> {
+    let file = config.display();
+    let not_a_leaf = || CliError::Usage(format!("{file} is not a leaf's: run `knot leaf connect` first"));
+    if !config.exists() {
+        return Err(not_a_leaf());
+    }
+
+    let text = read_file(config)?;
+    let variables = BTreeMap::from([("HOME".to_owned(), home.display().to_string())]);
+    let settings = Settings::parse(Some((config, &text)), &variables, &host_name())?;
+    if settings.config.origin.is_none() {
+        return Err(not_a_leaf());
+    }
+
+    if let Some(variable) = SETTINGS.iter().map(|setting| setting.variable).find(|name| env::var_os(name).is_some()) {
+        return Err(CliError::Usage(format!("the service would not get {variable}: move it into {file}, or unset it")));
+    }
+    Ok(settings)
+}
+
+/// The folder from which a relative `data_dir` leads to the data that other commands find. A leaf without data
+/// creates it beside its configuration.
+fn working_folder(data_dir: &Path, config_folder: &Path) -> PathBuf {
+    let found = resolve_path(data_dir, Some(config_folder));
+    match env::current_dir() {
+        Ok(here) if found.is_relative() && found.exists() => here,
+        Ok(_) | Err(_) => config_folder.to_owned(),
+    }
 }
 
 /// Neither format of a definition can hold other text.
@@ -116,9 +134,9 @@ impl Supervisor {
         let file = self.file();
         let text = if HAS_LAUNCHD { service.property_list(&self.log()) } else { service.unit() };
         let folder = file.parent().unwrap_or(&self.home);
-        fs::create_dir_all(folder).map_err(|source| cannot("create", folder, source))?;
+        fs::create_dir_all(folder).map_err(|source| CliError::cannot("create", folder, source))?;
         // The URL of a proxy can hold a password.
-        write_private(&file, text.as_bytes()).map_err(|source| cannot("write", &file, source))?;
+        write_private(&file, text.as_bytes()).map_err(|source| CliError::cannot("write", &file, source))?;
 
         if HAS_LAUNCHD {
             let domain = launchd_domain();
@@ -143,7 +161,7 @@ impl Supervisor {
         }
 
         let file = self.file();
-        fs::remove_file(&file).map_err(|source| cannot("remove", &file, source))?;
+        fs::remove_file(&file).map_err(|source| CliError::cannot("remove", &file, source))?;
         if HAS_LAUNCHD { Ok(()) } else { call("systemctl", &["--user", "daemon-reload"]) }
     }
 
@@ -171,14 +189,10 @@ fn launchd_domain() -> String {
 
 fn call(program: &str, arguments: &[&str]) -> Result<(), CliError> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
-    let output = output.map_err(|source| cannot("run", Path::new(program), source))?;
+    let output = output.map_err(|source| CliError::cannot("run", Path::new(program), source))?;
     if output.status.success() {
         return Ok(());
     }
     let message = printable(String::from_utf8_lossy(&output.stderr).trim());
     Err(CliError::NotSo(format!("`{program} {}` has failed: {message}", arguments.join(" "))))
-}
-
-fn cannot(verb: &str, path: &Path, source: io::Error) -> CliError {
-    CliError::Io { what: format!("cannot {verb} {}", path.display()), source }
 }

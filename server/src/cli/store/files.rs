@@ -37,7 +37,7 @@ pub(super) fn show(folder: &Path, what: Shown) -> Result<(), CliError> {
         Shown::Certificate => CERT_FILE,
         Shown::AdminToken => ADMIN_TOKEN_FILE,
     });
-    print(fs::read_to_string(&path).map_err(|error| cannot("read", &path, error))?.trim_end())
+    print(fs::read_to_string(&path).map_err(|error| CliError::cannot("read", &path, error))?.trim_end())
 }
 
 pub(super) fn remove(folder: &Path, what: Removed) -> Result<(), CliError> {
@@ -50,7 +50,7 @@ pub(super) fn remove(folder: &Path, what: Removed) -> Result<(), CliError> {
 
     for name in names {
         let path = folder.join(name);
-        fs::remove_file(&path).map_err(|error| cannot("remove", &path, error))?;
+        fs::remove_file(&path).map_err(|error| CliError::cannot("remove", &path, error))?;
     }
     print(format_args!("removed {}; start or restart the server", names.join(" and ")))
 }
@@ -58,7 +58,7 @@ pub(super) fn remove(folder: &Path, what: Removed) -> Result<(), CliError> {
 pub(super) fn accept_data_loss(folder: &Path) -> Result<(), CliError> {
     let _lock = lock_stopped(folder)?;
     let path = folder.join(ACCEPT_LOSS_NAME);
-    File::create(&path).map_err(|error| cannot("create", &path, error))?;
+    File::create(&path).map_err(|error| CliError::cannot("create", &path, error))?;
     print("the next start gives up what its error has counted")
 }
 
@@ -77,10 +77,10 @@ pub(super) fn copy(folder: &Path, to: &Path) -> Result<(), CliError> {
 
 /// Copies a folder to a new one, and syncs the copy.
 fn copy_tree(from: &Path, to: &Path) -> Result<(), CliError> {
-    DirBuilder::new().mode(0o700).create(to).map_err(|error| cannot("create", to, error))?;
+    DirBuilder::new().mode(0o700).create(to).map_err(|error| CliError::cannot("create", to, error))?;
 
-    for entry in fs::read_dir(from).map_err(|error| cannot("read", from, error))? {
-        let entry = entry.map_err(|error| cannot("read", from, error))?;
+    for entry in fs::read_dir(from).map_err(|error| CliError::cannot("read", from, error))? {
+        let entry = entry.map_err(|error| CliError::cannot("read", from, error))?;
         // The root of a volume has this folder, which only root may read.
         if entry.file_name() == "lost+found" {
             continue;
@@ -92,10 +92,10 @@ fn copy_tree(from: &Path, to: &Path) -> Result<(), CliError> {
             copy_tree(&source, &target)?;
         } else {
             let copied = fs::copy(&source, &target).and_then(|_| File::open(&target)?.sync_all());
-            copied.map_err(|error| cannot("copy", &source, error))?;
+            copied.map_err(|error| CliError::cannot("copy", &source, error))?;
         }
     }
-    File::open(to).and_then(|folder| folder.sync_all()).map_err(|error| cannot("sync", to, error))
+    File::open(to).and_then(|folder| folder.sync_all()).map_err(|error| CliError::cannot("sync", to, error))
 }
 
 /// Keeps servers from starting on the folder while the result lives. Fails if one runs there, or never has.
@@ -103,7 +103,7 @@ fn lock_stopped(folder: &Path) -> Result<Option<File>, CliError> {
     let path = folder.join(LOCK_NAME);
     let lock = match File::open(&path) {
         Ok(lock) => lock,
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(cannot("read", &path, error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(CliError::cannot("read", &path, error)),
         Err(_) if folder.join(NODE_KEY_FILE).exists() => return Ok(None),
         Err(_) => return Err(CliError::Usage(format!("{} is not a server's data folder", folder.display()))),
     };
@@ -113,10 +113,6 @@ fn lock_stopped(folder: &Path) -> Result<Option<File>, CliError> {
         Err(TryLockError::WouldBlock) => {
             Err(CliError::Usage(format!("a server runs on {}: stop it first", folder.display())))
         }
-        Err(TryLockError::Error(error)) => Err(cannot("lock", &path, error)),
+        Err(TryLockError::Error(error)) => Err(CliError::cannot("lock", &path, error)),
     }
-}
-
-fn cannot(verb: &str, path: &Path, source: io::Error) -> CliError {
-    CliError::Io { what: format!("cannot {verb} {}", path.display()), source }
 }

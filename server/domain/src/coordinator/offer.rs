@@ -23,6 +23,8 @@ pub(crate) struct Offer {
     boot: String,
     pub(super) allowed: bool,
     pub(super) tasks: Vec<String>,
+    /// The tasks that the server runs even if it is not `allowed` to, while no other server can.
+    pub(super) essential: Vec<String>,
 }
 
 /// Holds this server's offer, and reads those of its peers.
@@ -33,10 +35,11 @@ pub(crate) struct Offers {
 }
 
 /// The part of this server's [`Offer`] that comes from its configuration.
-#[derive(Clone, Debug)]
-struct OwnOffer {
-    allowed: bool,
-    tasks: Vec<String>,
+#[derive(Clone, Debug, Default)]
+pub(super) struct OwnOffer {
+    pub(super) allowed: bool,
+    pub(super) tasks: Vec<String>,
+    pub(super) essential: Vec<String>,
 }
 
 impl Offers {
@@ -45,14 +48,14 @@ impl Offers {
     }
 
     /// Sets this server's offer. Only the first call counts.
-    pub(super) fn set_own(&self, is_allowed: bool, tasks: Vec<String>) {
-        self.own.get_or_init(|| OwnOffer { allowed: is_allowed, tasks });
+    pub(super) fn set_own(&self, offer: OwnOffer) {
+        self.own.get_or_init(|| offer);
     }
 
     pub(crate) async fn own(&self) -> Result<Option<Offer>, Stopped> {
-        let Some(OwnOffer { allowed, tasks }) = self.own.get().cloned() else { return Ok(None) };
+        let Some(OwnOffer { allowed, tasks, essential }) = self.own.get().cloned() else { return Ok(None) };
         let boot = self.store.handle().own_record().await?.boot.to_string();
-        Ok(Some(Offer { boot, allowed, tasks }))
+        Ok(Some(Offer { boot, allowed, tasks, essential }))
     }
 
     /// The offer that the member has published in its current run.
@@ -85,7 +88,7 @@ mod tests {
         let (store, offers) = (fixture.store(), Offers::new(fixture.records()));
         let me = store.handle().query(|engine, _| engine.me().record.clone()).await.unwrap();
         assert!(offers.own().await.unwrap().is_none());
-        offers.set_own(true, vec!["backup/gb".to_owned()]);
+        offers.set_own(OwnOffer { allowed: true, tasks: vec!["backup/gb".to_owned()], essential: Vec::new() });
         store.merge(SERVERS, &me.node.to_string(), json!({FIELD: offers.own().await.unwrap()})).await.unwrap();
         assert_eq!(offers.published_by(&me).await.unwrap().unwrap().tasks, ["backup/gb"]);
         store.merge(SERVERS, &me.node.to_string(), json!({FIELD: {"boot": "earlier"}})).await.unwrap();

@@ -27,6 +27,10 @@ pub struct Run {
     /// If this run has failed: the start of the last one that has not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub succeeded_at: Option<i64>,
+    /// The task's [destination](super::Task::destination) at that time.
+    // The record is written as a merge patch, so `None` must appear in it to remove an earlier value.
+    #[doc(hidden)]
+    pub destination: Option<String>,
 }
 
 impl Run {

@@ -1,7 +1,8 @@
 //! Runs each task while this server is its coordinator.
 //!
 //! Each server publishes an *offer*, which names the tasks in its configuration. A task's coordinator is the live
-//! server with the lowest id that offers it and is allowed to coordinate.
+//! server with the lowest id that offers it and is allowed to coordinate. If there is none and the task is
+//! [essential](Task::is_essential), the coordinator is the live server with the lowest id that offers it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::offer::{Offers, live_members};
+use super::offer::{Offers, OwnOffer, live_members};
 use super::run::{Run, TASKS};
 use crate::accounts::AccountError;
 use crate::clock::Clock;
@@ -25,7 +26,7 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const ALONE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a server with connected peers waits to catch up with them.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// How long a server waits for the offer of a member with a lower id. The earliest release publishes none.
+/// How long a server waits for the offer of a member that may take precedence. The earliest release publishes none.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Periodic work that one server does for the cluster or for a zone. Partitioned servers can each run it, so a second
@@ -39,6 +40,13 @@ pub trait Task: Send + Sync {
         false
     }
 
+    /// Whether servers cannot become ready without the task. A server that is not allowed to coordinate then runs it
+    /// while no other can.
+    #[doc(hidden)]
+    fn is_essential(&self) -> bool {
+        false
+    }
+
     /// The pause between calls of [`Task::run`].
     fn interval(&self) -> Duration;
 
@@ -46,6 +54,12 @@ pub trait Task: Send + Sync {
     #[doc(hidden)]
     fn retry_interval(&self) -> Duration {
         self.interval().min(RETRY_INTERVAL_MAX)
+    }
+
+    /// Where the task sends its result, if a result that went elsewhere must be sent again. Each [`Run`] records it.
+    #[doc(hidden)]
+    fn destination(&self) -> Option<String> {
+        None
     }
 
     /// Returns the outcome to record, or `None` if nothing was due.
@@ -60,23 +74,29 @@ pub(crate) fn offer_and_run(
     is_allowed: bool,
     tasks: Vec<Arc<dyn Task>>,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let keys: Vec<String> = tasks.iter().map(|task| task_key(task.as_ref(), store.zone())).collect();
-    offers.set_own(is_allowed, keys.clone());
-
+    let mut offer = OwnOffer { allowed: is_allowed, ..OwnOffer::default() };
     let mut schedules = Vec::new();
-    if is_allowed {
-        for (task, key) in tasks.into_iter().zip(keys) {
+    for task in tasks {
+        let key = task_key(task.as_ref(), store.zone());
+        offer.tasks.push(key.clone());
+        if task.is_essential() {
+            offer.essential.push(key.clone());
+        }
+
+        if is_allowed || task.is_essential() {
             let schedule = Schedule {
                 store: store.clone(),
                 clock: clock.clone(),
                 offers: offers.clone(),
                 task,
                 key,
+                is_allowed,
                 undecided_since: None,
             };
             schedules.push(schedule.run());
         }
     }
+    offers.set_own(offer);
 
     async move {
         JoinSet::from_iter(schedules).join_all().await;
@@ -95,6 +115,8 @@ struct Schedule {
     offers: Arc<Offers>,
     task: Arc<dyn Task>,
     key: String,
+    /// Whether this server is allowed to coordinate. If not, the task is essential.
+    is_allowed: bool,
     /// Since when the choice of the coordinator has waited for an offer.
     undecided_since: Option<Instant>,
 }
@@ -159,11 +181,12 @@ impl Schedule {
         }
 
         let succeeded_at = if failed { last_success } else { None };
-        self.store.merge(TASKS, &self.key, json!(Run { at, server, failed, outcome, succeeded_at })).await?;
+        let run = Run { at, server, failed, outcome, succeeded_at, destination: self.task.destination() };
+        self.store.merge(TASKS, &self.key, json!(run)).await?;
         Ok(if failed { self.task.retry_interval() } else { interval })
     }
 
-    /// Returns this server's name, unless a live member with a lower id offers the task, or is about to tell.
+    /// Returns this server's name, unless another live member takes precedence, or has yet to publish its offer.
     async fn own_name_if_chosen(&mut self) -> Result<Option<String>, AccountError> {
         let query = |engine: &ServerEngine, _| (engine.me().record.clone(), live_members(engine));
         let (me, members) = self.store.handle().query(query).await?;
@@ -172,12 +195,20 @@ impl Schedule {
         }
 
         let undecided_since = self.undecided_since.take().unwrap_or_else(Instant::now);
-        for member in members.iter().take_while(|member| member.node != me.node) {
+        for member in members.iter().filter(|member| member.node != me.node) {
+            let has_lower_id = member.node < me.node;
+            if self.is_allowed && !has_lower_id {
+                break;
+            }
             if self.task.is_zonal() && member.zone != me.zone {
                 continue;
             }
+
             match self.offers.published_by(member).await? {
                 Some(offer) if offer.allowed && offer.tasks.contains(&self.key) => return Ok(None),
+                Some(offer) if !self.is_allowed && has_lower_id && offer.essential.contains(&self.key) => {
+                    return Ok(None);
+                }
                 Some(_) => {}
                 // Otherwise all servers that start together would run the task.
                 None => self.undecided_since = Some(undecided_since),

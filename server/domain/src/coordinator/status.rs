@@ -80,15 +80,22 @@ pub(crate) async fn coordination(store: &RecordStore, offers: &Offers) -> Result
     let mut status = Coordination { server: None, tasks: BTreeMap::new(), zones_without_backup: BTreeSet::new() };
     let mut zones: BTreeSet<String> = BTreeSet::new();
     let mut undecided_zones = BTreeSet::new();
+    let mut substitutes = Vec::new();
     for member in members {
         let offer = if member.node == me { offers.own().await? } else { offers.published_by(&member).await? };
         zones.insert(member.zone.clone());
         if let Some(offer) = offer {
+            substitutes.extend(offer.essential.iter().map(|key| (key.clone(), member.name.clone())));
             status.add_offer(&member.name, offer);
         } else {
             // The server has just started, and its offer may still name a backup.
             undecided_zones.insert(member.zone.clone());
         }
+    }
+
+    // If no server may coordinate an essential task, the one with the lowest id runs it anyway.
+    for (key, server) in substitutes {
+        status.tasks.entry(key).or_default().server.get_or_insert(server);
     }
 
     // At this point, `status` lists only the tasks that are still configured.

@@ -26,6 +26,17 @@ fn wait_for_status(server: &Server, words: &str) {
 }
 
 #[test]
+fn a_server_that_may_not_coordinate_gets_a_certificate_while_no_other_can_issue_it() {
+    let mut servers = prepare(&["au"]);
+    servers[0].configure(|setup| setup.variables.push(("KNOT_COORDINATOR", "false".to_owned())));
+    servers[0].spawn();
+    wait_until_shared(&servers, "");
+
+    let status: serde_json::Value = serde_json::from_str(&knot(&servers[0], "cluster status --json", 0).0).unwrap();
+    assert_eq!(status["coordinator"]["tasks"][0]["server"], "n0", "{status}");
+}
+
+#[test]
 fn files_on_one_server_reach_the_others() {
     let (dir, mut servers) = (tempfile::tempdir().unwrap(), prepare(&["au", "uk"]));
     let authority = Authority::new(dir.path(), "company");

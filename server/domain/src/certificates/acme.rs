@@ -10,7 +10,6 @@
 
 mod order;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,7 +17,7 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditRequest, ReadError, Summary, Wall};
+use knot_engine::{EditRequest, Summary, Wall};
 use knot_fetch::Transport;
 use knot_formats::timestamp::rfc3339;
 use knot_node::handle::{Handle, ServerEngine, Submission};
@@ -29,8 +28,10 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use self::order::{AcmeClient, Challenges, OrderError};
-use super::vault::{Source, Vault};
-use super::{Candidate, CertificateError, unix_seconds};
+use super::candidate::Candidate;
+use super::report::{RefreshLog, if_changed};
+use super::vault::{Prefixes, Source, Vault, read_if_intact};
+use super::{CertificateError, unix_seconds};
 use crate::accounts::{AccountError, SEALED};
 use crate::clock::Clock;
 use crate::coordinator::offer::live_members;
@@ -131,18 +132,15 @@ impl AcmeCertificate {
 
     /// Presents the latest certificate, and answers challenges. Runs on every server.
     pub async fn follow(self: Arc<Self>) {
-        let mut logged = None;
+        let mut log = RefreshLog::new("the certificate from ACME");
         while let Ok(completeness) = self.handle.completeness(Scope::Global).await {
-            let error = self.refresh().await.err().map(|error| error.to_string());
-            if error.is_some() && error != logged {
-                tracing::warn!(error, "cannot update the certificate from ACME; will retry");
-            }
+            let refreshed = self.refresh().await;
+            log.record(&refreshed);
 
             // Readiness cannot wait for the first order, because a load balancer sends its challenge to a ready server.
-            let has_looked = error.is_none() && completeness.has_met_cluster();
+            let has_looked = refreshed.is_ok() && completeness.has_met_cluster();
             let has_certificate = self.known.lock().await.current.is_some();
             self.served.report(Supplier::Acme, condition(has_certificate || has_looked));
-            logged = error;
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -150,12 +148,12 @@ impl AcmeCertificate {
     /// Applies the records that have changed. Returns the certificate in use.
     async fn refresh(&self) -> Result<Option<Issued>, CertificateError> {
         let known = &mut *self.known.lock().await;
-        let secret = self.served.local_secret();
+        let prefixes = Prefixes { listed: PREFIX, own: self.prefix.clone() };
+        let served = self.served.clone();
         let query = move |engine: &ServerEngine, now| {
-            (Vault::from_engine(engine, PREFIX, secret, now), engine.summary(&challenges_id()))
+            (Vault::from_engine(engine, prefixes, || served.local_secret(), now), engine.summary(&challenges_id()))
         };
         let (vault, challenges) = self.handle.query(query).await?;
-        let vault = vault.with_own_prefix(self.prefix.clone());
 
         if challenges != known.challenges {
             self.served.answer_challenges(&self.read_challenges().await?)?;
@@ -191,10 +189,7 @@ impl AcmeCertificate {
     }
 
     async fn read_challenges(&self) -> Result<Challenges, AccountError> {
-        let record = match self.handle.read(challenges_id(), false).await? {
-            Err(ReadError::Unreadable | ReadError::NotFound | ReadError::Gone { .. }) => return Ok(BTreeMap::new()),
-            view => view?.value,
-        };
+        let record = read_if_intact(&self.handle, challenges_id()).await?.unwrap_or_default();
 
         let digest = |text: &Value| HEXLOWER.decode(text.as_str()?.as_bytes()).ok()?.try_into().ok();
         let fields = record.as_object().into_iter().flatten().take(NAMES_MAX);
@@ -293,8 +288,7 @@ impl Task for AcmeCertificate {
             match Box::pin(self.renew()).await {
                 Ok(outcome) => {
                     self.failures.store(0, Ordering::Relaxed);
-                    let has_changed = last.is_none_or(|last| last.outcome != outcome);
-                    Ok(has_changed.then_some(outcome))
+                    Ok(if_changed(outcome, last.as_ref()))
                 }
                 Err(error) => {
                     self.failures.fetch_add(1, Ordering::Relaxed);

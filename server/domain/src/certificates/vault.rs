@@ -33,6 +33,14 @@ pub(super) struct Vault {
     is_writable: bool,
 }
 
+/// How the keys of a vault's records begin.
+pub(super) struct Prefixes {
+    /// The vault reads all records with this prefix.
+    pub(super) listed: &'static str,
+    /// The vault writes its records with this prefix, which begins with `listed` and ends with its only dot.
+    pub(super) own: String,
+}
+
 /// Where this server has a bundle from.
 #[derive(Clone, Copy)]
 pub(super) enum Source {
@@ -43,31 +51,26 @@ pub(super) enum Source {
 }
 
 impl Vault {
-    /// Lists the records whose keys begin with `prefix`. A server without a cluster key uses its `local_secret`.
+    /// Lists the records. Only a server without a cluster key calls `local_secret`, and uses that in its place.
     pub(super) fn from_engine(
         engine: &ServerEngine,
-        prefix: &str,
-        local_secret: Option<[u8; 32]>,
+        prefixes: Prefixes,
+        local_secret: impl FnOnce() -> Option<[u8; 32]>,
         now: Instant,
     ) -> Self {
         let derived = engine.derive_secrets("certificate");
         let mut secrets: Vec<_> = derived.into_iter().map(|(id, secret)| (id.to_string(), secret)).collect();
         if secrets.is_empty() {
-            secrets.extend(local_secret.map(|secret| ("local".to_owned(), secret)));
+            secrets.extend(local_secret().map(|secret| ("local".to_owned(), secret)));
         }
 
         Self {
-            prefix: prefix.to_owned(),
+            prefix: prefixes.own,
             node: engine.me().record.node.to_string(),
             secrets,
-            records: engine.list(&Scope::Global, SEALED, prefix, None, RECORDS_MAX),
+            records: engine.list(&Scope::Global, SEALED, prefixes.listed, None, RECORDS_MAX),
             is_writable: may_write(engine, now),
         }
-    }
-
-    /// Makes it write its records under a longer prefix than it has listed.
-    pub(super) fn with_own_prefix(self, prefix: String) -> Self {
-        Self { prefix, ..self }
     }
 
     /// Whether it has a record of the bundle under its own prefix, even one that no current key opens.
@@ -89,10 +92,7 @@ impl Vault {
     pub(super) async fn bundles(&self, handle: &Handle) -> Result<Vec<Bundle>, AccountError> {
         let mut bundles = Vec::new();
         for record in &self.records {
-            let value = match handle.read(record.id.clone(), false).await? {
-                Err(ReadError::Unreadable | ReadError::NotFound | ReadError::Gone { .. }) => continue,
-                view => view?.value,
-            };
+            let Some(value) = read_if_intact(handle, record.id.clone()).await? else { continue };
             bundles.extend(self.secrets.iter().find_map(|(_, secret)| open(secret, &value)));
         }
         bundles.dedup();
@@ -151,6 +151,14 @@ impl Vault {
             }
         }
         Ok(())
+    }
+}
+
+/// Reads a record. Returns `None` if it is absent or damaged.
+pub(super) async fn read_if_intact(handle: &Handle, id: DocumentId) -> Result<Option<Value>, AccountError> {
+    match handle.read(id, false).await? {
+        Err(ReadError::Unreadable | ReadError::NotFound | ReadError::Gone { .. }) => Ok(None),
+        view => Ok(Some(view?.value)),
     }
 }
 

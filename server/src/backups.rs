@@ -13,6 +13,7 @@ mod offsite;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read};
+use std::ops::RangeInclusive;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -70,16 +71,20 @@ impl Task for ScheduledBackup {
         CHECK_INTERVAL_MAX.min(self.config.interval / 4)
     }
 
+    fn destination(&self) -> Option<String> {
+        self.offsite().map(|offsite| offsite.folder.to_string())
+    }
+
     fn run(&self, last: Option<Run>) -> BoxedFuture<'_, Result<Option<String>, String>> {
         Box::pin(async move {
-            let has_succeeded = last.as_ref().and_then(Run::last_success).is_some();
-            let written = self.write_if_due(last).await.map_err(|error| self.explain(error))?;
-            let Some(CurrentBackup { file, summary }) = written else { return Ok(None) };
+            let Some(CurrentBackup { file, summary }) = self.write_if_due(last.as_ref()).await? else {
+                return Ok(None);
+            };
 
             // A failure of one destination must not keep the backup from the other.
             let is_complete = !with_suffix(&file, INCOMPLETE).exists();
             let sent = self.send(&file, summary).await;
-            let uploaded = self.upload(&file, is_complete, has_succeeded).await?;
+            let uploaded = self.upload(&file, is_complete).await?;
             let summary = sent?;
             if !is_complete {
                 return Err(format!("{} lacks damaged documents, so older files are kept", file.display()));
@@ -90,7 +95,7 @@ impl Task for ScheduledBackup {
                 fs::remove_file(&file).map_err(|error| self.explain(error))?;
             }
             let written = summary.unwrap_or_else(|| format!("wrote {} earlier", file.display()));
-            Ok(Some(format!("{written}; {}", describe_upload(&url))))
+            Ok(Some(format!("{written}; uploaded it to {url}")))
         })
     }
 }
@@ -101,25 +106,37 @@ impl ScheduledBackup {
         format!("cannot back up to {}: {}", dir.display(), sandbox::explain(dir, error))
     }
 
-    /// Copies the file to S3, if that is configured. Returns the folder there.
-    async fn upload(&self, file: &Path, is_complete: bool, has_succeeded: bool) -> Result<Option<S3Url>, String> {
-        let Some((folder, access)) = self.config.s3.clone() else { return Ok(None) };
-        let is_unused = !has_succeeded && self.is_empty().await.map_err(|error| error.to_string())?;
-        let offsite = Offsite { folder: folder.clone(), access, keep: self.config.keep as usize, is_unused };
-
-        let path = file.to_owned();
-        let added = spawn_blocking(move || offsite.add(&path, is_complete)).await.map_err(|error| error.to_string())?;
-
-        // Otherwise this empty backup would be uploaded as the newest, once the cluster has data.
-        if added.is_err() && is_unused {
-            fs::remove_file(file).map_err(|error| self.explain(error))?;
-        }
-        added.map(|()| Some(folder))
+    fn offsite(&self) -> Option<Offsite> {
+        let (folder, access) = self.config.s3.clone()?;
+        Some(Offsite { folder, access, keep: self.config.keep as usize })
     }
 
-    /// Whether the run has reached the folder in S3, if there is one. A new folder gets a backup at once.
-    fn has_uploaded(&self, run: &Run) -> bool {
-        self.config.s3.as_ref().is_none_or(|(folder, _)| run.outcome.ends_with(&describe_upload(folder)))
+    /// Copies the file to S3, if that is configured. Returns the folder there.
+    async fn upload(&self, file: &Path, is_complete: bool) -> Result<Option<S3Url>, String> {
+        let Some(offsite) = self.offsite() else { return Ok(None) };
+        let file = file.to_owned();
+        let adding = spawn_blocking(move || offsite.add(&file, is_complete).map(|()| Some(offsite.folder)));
+        adding.await.map_err(|error| error.to_string())?
+    }
+
+    /// Fails if this cluster is empty, and the folder in S3 has backups of its series from before.
+    ///
+    /// A cluster that is set up again with its name and key has the same id. It must not displace its own backups.
+    async fn protect_earlier_backups(&self, series: &Series) -> Result<(), String> {
+        let Some(offsite) = self.offsite() else { return Ok(()) };
+        if !self.is_empty().await.map_err(|error| error.to_string())? {
+            return Ok(());
+        }
+
+        let folder = offsite.folder.clone();
+        let series = series.clone();
+        let has_others = spawn_blocking(move || offsite.has_others(&series.current_name()));
+        if has_others.await.map_err(|error| error.to_string())?? {
+            return Err(format!(
+                "this cluster is empty, but {folder} has backups of an earlier one with its name and key: restore one, or use another folder"
+            ));
+        }
+        Ok(())
     }
 
     /// Whether this server has neither a user nor a user's document.
@@ -149,67 +166,76 @@ impl ScheduledBackup {
     }
 
     /// Makes sure that this interval has a file. Returns `None` if a run in this interval has succeeded already.
-    async fn write_if_due(&self, last: Option<Run>) -> io::Result<Option<CurrentBackup>> {
+    async fn write_if_due(&self, last: Option<&Run>) -> Result<Option<CurrentBackup>, String> {
         let now = self.accounts.now();
         let interval_ms = i64::try_from(self.config.interval.as_millis()).unwrap_or(i64::MAX);
         let interval_start_ms = now - now.rem_euclid(interval_ms);
         let this_interval = interval_start_ms..interval_start_ms.saturating_add(interval_ms);
-        if last.is_some_and(|last| !last.failed && this_interval.contains(&last.at) && self.has_uploaded(&last)) {
+        if last.is_some_and(|last| !last.failed && this_interval.contains(&last.at) && self.has_uploaded(last)) {
             return Ok(None);
         }
 
+        let (backup, series) = self.begin(interval_start_ms..=now).await.map_err(|error| self.explain(error))?;
+        if last.and_then(Run::last_success).is_none() {
+            self.protect_earlier_backups(&series).await?;
+        }
+
+        let is_unconfirmed = backup.manifest().is_unconfirmed;
+        let added = spawn_blocking(move || series.add(backup)).await.map_err(io::Error::from).flatten();
+        let mut current = added.map_err(|error| self.explain(error))?;
+        if is_unconfirmed && let Some(summary) = &mut current.summary {
+            summary.push_str("; this server could not tell whether it had the writes of all others");
+        }
+        Ok(Some(current))
+    }
+
+    /// Whether a successful run has reached the folder in S3, if there is one. A new folder gets a backup at once.
+    fn has_uploaded(&self, run: &Run) -> bool {
+        self.config.s3.is_none() || run.destination == self.destination()
+    }
+
+    async fn begin(&self, interval_ms: RangeInclusive<i64>) -> io::Result<(Backup, Series)> {
         // A server that has not synced may lack documents, and its file would count as this interval's backup.
         let Some(backup) = Backup::begin_unless_partial(&self.accounts).await.map_err(io::Error::other)? else {
             return Err(io::Error::other(
                 "this server has not synced with the other servers of its cluster and its zone yet",
             ));
         };
-        let is_unconfirmed = backup.manifest().is_unconfirmed;
 
         let config = self.config.clone();
-        let series =
-            self.accounts.handle().query(|engine, _| Series::new(config, engine)).await.map_err(io::Error::other)?;
-        let mut current = spawn_blocking(move || series.add(backup, interval_start_ms, now)).await??;
-
-        if is_unconfirmed && let Some(summary) = &mut current.summary {
-            summary.push_str("; this server could not tell whether it had the writes of all others");
-        }
-        Ok(Some(current))
+        let series = self.accounts.handle().query(|engine, _| Series::new(config, engine, interval_ms)).await;
+        Ok((backup, series.map_err(io::Error::other)?))
     }
 }
 
-/// The end of the outcome of a run that has uploaded its backup.
-fn describe_upload(folder: &S3Url) -> String {
-    format!("uploaded it to {folder}")
-}
-
 /// The files of one cluster and zone. Other files in the folder are never touched.
+#[derive(Clone)]
 struct Series {
     config: BackupConfig,
     cluster: String,
     zone: String,
     /// The server has a damage report, so another attempt would be incomplete too.
     has_damage: bool,
+    /// The current interval, from its start until now.
+    interval_ms: RangeInclusive<i64>,
 }
 
 impl Series {
-    fn new(config: BackupConfig, engine: &ServerEngine) -> Self {
+    fn new(config: BackupConfig, engine: &ServerEngine, interval_ms: RangeInclusive<i64>) -> Self {
         let cluster = engine.cluster().to_string();
         let zone = engine.me().record.zone.clone();
-        Self { config, cluster, zone, has_damage: !engine.damaged(0, 1).is_empty() }
+        Self { config, cluster, zone, has_damage: !engine.damaged(0, 1).is_empty(), interval_ms }
     }
 
-    /// Writes the file of the interval that began at `interval_start_ms`, unless it exists, and deletes the files
-    /// beyond `keep`.
-    fn add(&self, backup: Backup, interval_start_ms: i64, now_ms: i64) -> io::Result<CurrentBackup> {
+    /// Writes the file of the current interval, unless it exists, and deletes the files beyond `keep`.
+    fn add(&self, backup: Backup) -> io::Result<CurrentBackup> {
         let BackupConfig { dir, keep, passphrase_file, command, is_staging, .. } = &self.config;
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let mut earlier = self.list("")?;
-        let path = self.path(now_ms);
+        let path = self.path(*self.interval_ms.end());
 
-        // The file may exist although no run has recorded it, as when the data disk was full. Names sort by time.
-        let this_interval = self.path(interval_start_ms)..=path.clone();
-        let position = earlier.iter().rposition(|file| this_interval.contains(file));
+        // The file may exist although no run has recorded it, as when the data disk was full.
+        let position = earlier.iter().rposition(|file| self.is_current(file));
         let existing = position.map(|position| earlier.remove(position));
         if let Some(file) = &existing
             && !self.is_worth_replacing(file)
@@ -260,6 +286,19 @@ impl Series {
 
         let summary = format!("wrote {} documents to {}", contents.documents, path.display());
         Ok(CurrentBackup { file: path, summary: Some(summary) })
+    }
+
+    /// The name of the current interval's file, which need not exist yet.
+    fn current_name(&self) -> BackupName {
+        // If the folder cannot be read, writing the file reports that.
+        let existing = self.list("").unwrap_or_default().into_iter().rfind(|file| self.is_current(file));
+        let name = existing.and_then(|file| BackupName::from_path(&file));
+        name.unwrap_or_else(|| BackupName::new(&self.cluster, &self.zone, *self.interval_ms.end()))
+    }
+
+    fn is_current(&self, file: &Path) -> bool {
+        // Names sort by time.
+        self.path(*self.interval_ms.start()) <= file && file <= self.path(*self.interval_ms.end())
     }
 
     /// Whether `file` lacks damaged documents, and this server reports no damage any more.

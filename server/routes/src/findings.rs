@@ -329,10 +329,7 @@ fn check_tasks(coordinator: &CoordinatorStatus, found: &mut Findings) {
             let next = "remove `coordinator = false` on a server that has the task, and restart it";
             found.add(Kind::TaskFailing, format!("task {} has no coordinator", task.name), next);
         } else if has_last_run_failed(task) {
-            let next = match task.name.as_str() {
-                "acme" => "fix the cause; the server retries within 15 minutes, and after a restart",
-                _ => "fix the cause; the server retries within a minute",
-            };
+            let next = "fix the cause; the server retries by itself, and after a restart";
             found.add(Kind::TaskFailing, format!("task {} {}", task.name, last_run(task)), next);
         }
     }

@@ -1,6 +1,7 @@
 //! The name of a scheduled backup, such as `knot-1a2b3c4d-eu-20260101T000003Z.backup`.
 
 use std::fmt;
+use std::path::Path;
 
 use knot_engine::Wall;
 use knot_formats::timestamp::rfc3339;
@@ -33,6 +34,10 @@ impl BackupName {
             return None;
         }
         Some(Self { cluster: cluster.to_owned(), zone: zone.to_owned(), time: time.to_owned() })
+    }
+
+    pub(super) fn from_path(file: &Path) -> Option<Self> {
+        Self::parse(file.file_name()?.to_str()?)
     }
 
     pub(crate) fn has_series_of(&self, other: &Self) -> bool {

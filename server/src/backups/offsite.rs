@@ -13,30 +13,29 @@ pub(super) struct Offsite {
     pub(super) access: S3Access,
     /// At least 1.
     pub(super) keep: usize,
-    /// Whether the cluster is empty, and has never been backed up.
-    pub(super) is_unused: bool,
 }
 
 impl Offsite {
+    /// Whether the folder has a backup of the series of `own`, other than `own`.
+    pub(super) fn has_others(&self, own: &BackupName) -> Result<bool, String> {
+        let folder = &self.folder;
+        let listed = Bucket::open(folder, &self.access).and_then(|bucket| bucket.list(folder));
+        let listed = listed.map_err(|error| format!("cannot list {folder}: {error}"))?;
+        Ok(listed.iter().filter_map(parse_name).any(|name| name.has_series_of(own) && name != *own))
+    }
+
     /// Uploads the file unless the folder has it, and then deletes the backups of its series beyond `keep`.
     pub(super) fn add(&self, file: &Path, is_complete: bool) -> Result<(), String> {
         let folder = &self.folder;
         let cannot_upload = |error: io::Error| format!("cannot upload {} to {folder}: {error}", file.display());
-        let new = file.file_name().and_then(|name| BackupName::parse(name.to_str()?)).expect("its series has named it");
+        let new = BackupName::from_path(file).expect("its series has named it");
         // With the suffix, a restore of the newest backup does not choose it.
         let name = if is_complete { new.to_string() } else { format!("{new}{INCOMPLETE}") };
 
         let bucket = Bucket::open(folder, &self.access).map_err(cannot_upload)?;
         let listed = bucket.list(folder).map_err(cannot_upload)?;
         let earlier: Vec<&Listed> =
-            listed.iter().filter(|object| object.name != name && is_in_series(&object.name, &new)).collect();
-
-        // A cluster that is set up again with its name and key has the same id. It must not displace its own backups.
-        if self.is_unused && !earlier.is_empty() {
-            return Err(format!(
-                "this cluster is empty, but {folder} has backups of an earlier one with its name and key: restore one, or use another folder"
-            ));
-        }
+            listed.iter().filter(|object| object.name != name && is_in_series(object, &new)).collect();
 
         let bytes = file.metadata().map_err(cannot_upload)?.len();
         if !listed.iter().any(|object| object.name == name && object.bytes == bytes) {
@@ -56,8 +55,12 @@ impl Offsite {
     }
 }
 
-fn is_in_series(name: &str, series: &BackupName) -> bool {
-    BackupName::parse(name.strip_suffix(INCOMPLETE).unwrap_or(name)).is_some_and(|name| name.has_series_of(series))
+fn is_in_series(object: &Listed, series: &BackupName) -> bool {
+    parse_name(object).is_some_and(|name| name.has_series_of(series))
+}
+
+fn parse_name(object: &Listed) -> Option<BackupName> {
+    BackupName::parse(object.name.strip_suffix(INCOMPLETE).unwrap_or(&object.name))
 }
 
 fn copy(file: &Path, bucket: &Bucket, url: &S3Url) -> io::Result<()> {

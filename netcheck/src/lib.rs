@@ -23,6 +23,8 @@ mod network;
 mod observation;
 mod os;
 mod pair;
+#[doc(hidden)]
+pub mod printable;
 mod probe;
 mod progress;
 #[doc(hidden)]

@@ -21,6 +21,7 @@ use self::check::{CODE_LIFETIME, Listener, Outcome};
 use self::code::{Code, CodeError};
 use self::ports::{BindError, Ports};
 use crate::diagnosis::Verdict;
+use crate::printable::printable_lines;
 use crate::probe::{HOLD_MAX, Prober};
 use crate::report::{DetailedReport, Report};
 use crate::target::{CLUSTER_PORT, Target};
@@ -134,7 +135,7 @@ fn run(cli: &Cli) -> Result<Verdict, CliError> {
     } else {
         report.to_string()
     };
-    match writeln!(io::stdout(), "{text}") {
+    match writeln!(io::stdout(), "{}", printable_lines(&text)) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(verdict),
     }
@@ -186,7 +187,7 @@ fn read_code() -> Result<Code, CliError> {
 
 /// Writes to stderr. Unlike `eprint!`, it does not panic if stderr is closed.
 fn tell(text: std::fmt::Arguments<'_>) {
-    let _ = io::stderr().write_fmt(text);
+    let _ = io::stderr().write_all(printable_lines(&text.to_string()).as_bytes());
 }
 
 /// Reads a PEM file, which must hold at least one certificate.

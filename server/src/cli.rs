@@ -56,13 +56,13 @@ use std::sync::LazyLock;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use knot_netcheck::printable::printable_lines;
 use tracing::Level;
 
 use self::client::ClientArgs;
 pub use self::error::{CliError, Exit};
 use self::output::print;
 use crate::logging::Stderr;
-use crate::printable::printable_lines;
 
 const EXIT_CODES: &str = "EXIT CODES:
   0  done                3  server unreachable    5  not found

@@ -9,7 +9,6 @@ pub mod config;
 pub mod genkey;
 pub mod logging;
 mod origin_check;
-mod printable;
 pub mod run;
 mod shell;
 pub mod simulated;

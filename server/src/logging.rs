@@ -2,6 +2,7 @@
 
 mod fields;
 mod journal;
+mod json;
 mod rate;
 
 use std::io::IsTerminal;
@@ -13,6 +14,7 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use self::fields::PrintableFields;
 pub(crate) use self::journal::Stderr;
+use self::json::PrintableJson;
 use self::rate::RateLimit;
 use crate::config::LogFormat;
 use crate::config::log::LogLimits;
@@ -53,7 +55,7 @@ pub fn start(format: LogFormat, filter: Option<&str>) -> Result<(), LoggingError
     let lines = lines.log_internal_errors(false);
     match format {
         LogFormat::Text => subscriber.with(lines.fmt_fields(PrintableFields)).try_init()?,
-        LogFormat::Json => subscriber.with(lines.json().flatten_event(true)).try_init()?,
+        LogFormat::Json => subscriber.with(lines.json().flatten_event(true).map_writer(PrintableJson)).try_init()?,
     }
 
     INSTALLED.get_or_init(|| (filter_handle, rate));

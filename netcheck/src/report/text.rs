@@ -6,6 +6,7 @@ use super::{DetailedReport, LIKEWISE, PeerRoute, Problem, Report};
 use crate::candidates::Candidate;
 use crate::cause::Cause;
 use crate::diagnosis::{Diagnosis, Verdict};
+use crate::printable::printable;
 
 /// The short form has this much of each problem.
 const CANDIDATES_SHOWN: usize = 3;
@@ -140,11 +141,6 @@ fn wrap(label: &str, text: &str) -> String {
     wrapped
 }
 
-/// Replaces control characters, so that a peer's text cannot send commands to the terminal.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, "\u{fffd}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -168,6 +164,12 @@ mod tests {
         assert!(text.starts_with("no_answer?: probably fault 1\n  seen: no answer from b\n"), "{text}");
         assert!(text.contains("\n      check: `ip (a): b` on a\n      fix:   fix 3\n  --verbose"), "{text}");
         assert!(text.lines().all(|line| line.len() <= LINE_CHARACTERS), "{text}");
+    }
+
+    #[test]
+    fn the_text_of_a_peer_cannot_reorder_a_line() {
+        let text = Problem { summary: "no answer from a\u{202e}b".to_owned(), ..problem() }.to_string();
+        assert!(text.contains(r"no answer from a\u202eb"), "{text}");
     }
 
     #[test]

@@ -7,11 +7,11 @@ use std::fmt::{Arguments, Display};
 use std::io::{ErrorKind, IsTerminal, Write};
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
+pub(super) use knot_netcheck::printable::printable;
+use knot_netcheck::printable::printable_lines;
 use serde_json::Value;
 
 use super::error::CliError;
-pub(super) use crate::printable::printable;
-use crate::printable::printable_lines;
 
 /// If the reader has gone, drops the line. The command then finishes its work, and its exit code tells the outcome.
 pub(super) fn print(line: impl Display) -> Result<(), CliError> {

@@ -2,11 +2,10 @@
 
 use std::fmt;
 
+use knot_netcheck::printable::printable;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
-
-use crate::printable::printable;
 
 /// Formats a message and its fields as usual, and then escapes line breaks and hidden characters.
 pub(super) struct PrintableFields;

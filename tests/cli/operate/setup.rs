@@ -147,6 +147,16 @@ fn a_shared_certificate_covers_the_advertised_host() {
 }
 
 #[test]
+fn the_json_log_escapes_direction_overrides() {
+    let mut setup = Setup::alone();
+    setup.variables.extend([("KNOT_LOG", "json".to_owned()), ("KNOT_A\u{202e}B", String::new())]);
+    let log = Server::start(setup).log();
+
+    let line = log.lines().find(|line| line.contains(r"KNOT_A\u202eB")).unwrap_or_else(|| panic!("{log}"));
+    assert!(serde_json::from_str::<serde_json::Value>(line).unwrap().to_string().contains("KNOT_A\u{202e}B"));
+}
+
+#[test]
 fn under_systemd_an_invalid_file_fails_the_reload_with_the_priority_of_an_error() {
     let shell = Shell::new();
     fs::write(shell.path("valid.toml"), "").unwrap();

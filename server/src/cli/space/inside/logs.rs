@@ -3,11 +3,11 @@
 use std::io::{self, IsTerminal, Write};
 
 use knot_api::inside::Open;
+use knot_netcheck::printable::printable_lines;
 
 use super::stdio::{self, Blocking};
 use super::stream::{Space, queue};
 use crate::cli::error::CliError;
-use crate::printable::printable_lines;
 
 pub(super) async fn run(space: &Space, follow: bool, tail: Option<u32>) -> Result<(), CliError> {
     let stream = space.open(&Open::Logs { follow, tail }).await?;

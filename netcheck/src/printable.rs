@@ -24,14 +24,16 @@ const EMOJI_SELECTOR: char = '\u{fe0f}';
 const KEYCAP: char = '\u{20e3}';
 
 /// Escapes a text that must stay within one line or cell.
-pub(crate) fn printable(text: &str) -> String {
+#[must_use]
+pub fn printable(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     append(&mut shown, text);
     shown
 }
 
 /// Like [`printable`], but keeps line breaks and tabs.
-pub(crate) fn printable_lines(text: &str) -> String {
+#[must_use]
+pub fn printable_lines(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for piece in text.split_inclusive(['\n', '\t']) {
         // A carriage return alone could overwrite its line.

@@ -1,6 +1,7 @@
 //! The CLI against clusters with self-signed and CA-signed certificates.
 
 use std::fs;
+use std::io::{self, Write};
 use std::ops::Add;
 use std::time::{Duration, SystemTime};
 
@@ -35,6 +36,23 @@ fn self_signed_certificates_are_trusted_through_the_data_folder() {
     assert_eq!(json_output(&knot(&elsewhere, Some(&cert(&servers[0]))))["name"], json!("n0"));
     let plain = url.replace("https://", "http://");
     expect_refusal(&knot(&["ping", "--server", &plain], None), 3, &format!("try {url}"));
+}
+
+#[test]
+fn a_certificate_from_a_pipe_serves_all_connections_of_a_command() {
+    let mut server = Server::prepare(Setup { tls: Some("use_tls = true".to_owned()), ..Setup::alone() });
+    server.spawn();
+    wait_for("the server listens", support::START_TIMEOUT, || server.log().find("serving"));
+    let (url, token) = (server.setup.url(), server.setup.token.clone().unwrap());
+    let piped = |arguments: &[&str]| {
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(&fs::read(server.data_dir().join("cert.pem")).unwrap()).unwrap();
+        drop(writer);
+        cli::knot(arguments).args(["--token", &token, "--cacert", "/dev/stdin"]).stdin(reader).output().unwrap()
+    };
+
+    json_output(&piped(&["status", "--json", "--server", &url]));
+    expect_refusal(&piped(&["leaf", "connect", &url]), 2, "must name a file");
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod condition;
 mod exact;
 mod peers;
 mod settings;
+mod trusted;
 mod voucher;
 
 use std::fmt::Write as _;
@@ -34,6 +35,9 @@ use self::exact::ExactVerifier;
 pub use self::peers::peer_tls;
 pub(crate) use self::peers::{PeerTrust, VOUCHING_KEY};
 pub use self::settings::{TlsConfig, Trust};
+use self::trusted::Trusted;
+#[doc(hidden)]
+pub use self::trusted::is_stream;
 pub use self::voucher::ClusterPin;
 use crate::address::first_address;
 use crate::sandbox;
@@ -119,9 +123,9 @@ pub fn client_tls(extra: &[PathBuf]) -> Result<Arc<ClientConfig>, TlsError> {
 /// Like [`client_tls`], but also accepts the first certificate in `own`, whatever its names and dates. An unreadable
 /// `own` is ignored.
 pub fn local_client_tls(extra: &[PathBuf], own: Option<&Path>) -> Result<Arc<ClientConfig>, TlsError> {
-    let trusted_exactly = certificates_in_all(extra)?;
+    let Trusted { roots, given } = Trusted::read(extra)?;
     let own = own.and_then(|path| certificates(path).ok()?.into_iter().next());
-    let verifier = ExactVerifier::new(trusted_roots(extra)?, trusted_exactly, own.into_iter().collect(), provider())?;
+    let verifier = ExactVerifier::new(roots, given, own.into_iter().collect(), provider())?;
     client_config(Arc::new(verifier))
 }
 
@@ -147,18 +151,6 @@ fn chain_verifier(
 
     let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
     builder.build().map(Some).map_err(|error| rustls::Error::General(error.to_string()))
-}
-
-/// Collects the authorities in the files `extra`, and those of the system.
-fn trusted_roots(extra: &[PathBuf]) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for path in extra {
-        for cert in certificates(path)? {
-            roots.add(cert).map_err(|_| TlsError::Malformed { path: path.clone(), expected: "certificate" })?;
-        }
-    }
-    roots.add_parsable_certificates(knot_netcheck::system_authorities());
-    Ok(roots)
 }
 
 fn provider() -> Arc<CryptoProvider> {
@@ -195,14 +187,6 @@ fn names_to_cover(names: &[String]) -> Vec<String> {
 
 fn write_pem(path: &Path, text: &str) -> Result<(), TlsError> {
     write_private(path, text.as_bytes()).map_err(|source| TlsError::File { path: path.to_owned(), source })
-}
-
-fn certificates_in_all(paths: &[PathBuf]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let mut all = Vec::new();
-    for path in paths {
-        all.extend(certificates(path)?);
-    }
-    Ok(all)
 }
 
 /// Reads a PEM file, which must hold at least one certificate.

@@ -32,6 +32,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::args::ClientArgs;
+pub(super) use self::args::ensure_lasting;
 pub use self::error::ClientError;
 pub(super) use self::error::translate;
 pub use self::request::{Ask, Reply, with_query};

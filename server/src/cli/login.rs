@@ -10,6 +10,7 @@ use knot_api::auth::{LoggedIn, PasswordLogin, SignUpRequest};
 use knot_api::cluster::{MemberInfo, MemberList, MemberStatus};
 use knot_api::users::WhoAmI;
 use knot_api::{SecretText, build};
+use knot_node::tls::is_stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -140,7 +141,9 @@ async fn finish_login(client: &Client, args: &ClientArgs, name: &str, answer: &L
 /// Remembers the client's servers as the default of later commands. Says so if something else takes precedence.
 fn save_last_login(client: &Client, cacert: Option<PathBuf>) -> Result<(), CliError> {
     let urls: Vec<String> = client.each().map(|server| server.url().to_owned()).collect();
-    LastLogin { urls: urls.clone(), cacert: cacert.and_then(|file| std::path::absolute(file).ok()) }.write()?;
+    // Later commands would read their own standard input.
+    let file = cacert.filter(|path| !is_stream(path));
+    LastLogin { urls: urls.clone(), cacert: file.and_then(|file| std::path::absolute(file).ok()) }.write()?;
 
     let next = ClientArgs { server: std::env::var("KNOT_SERVER").ok(), ..ClientArgs::default() }.or_last_login();
     let is_default = Client::anonymous(&next).is_ok_and(|next| urls.iter().any(|url| url == next.url()));

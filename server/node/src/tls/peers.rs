@@ -12,7 +12,7 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, Other
 use super::exact::verify_name_and_dates;
 use super::settings::Trust;
 use super::voucher::ClusterPin;
-use super::{TlsError, certificates_in_all, chain_verifier, client_config, fingerprint, provider, trusted_roots};
+use super::{TlsError, Trusted, chain_verifier, client_config, fingerprint, provider};
 
 /// The setting that decides whose vouchers a member accepts. The messages of a leaf replace it.
 pub(crate) const VOUCHING_KEY: &str = "that both have the same `key`";
@@ -68,9 +68,9 @@ impl PeerTrust {
 
         // Both `skip_verify` and pins replace the authorities, so `ca_file` is then not even read.
         if !trust.skip_verify && trust.pins.is_empty() {
-            let files = trust.ca_file.as_slice();
-            verifier.authorities = chain_verifier(trusted_roots(files)?, verifier.provider.clone())?;
-            verifier.trusted_exactly = certificates_in_all(files)?;
+            let Trusted { roots, given } = Trusted::read(trust.ca_file.as_slice())?;
+            verifier.authorities = chain_verifier(roots, verifier.provider.clone())?;
+            verifier.trusted_exactly = given;
         }
         Ok(verifier)
     }

@@ -1,14 +1,15 @@
 //! The options with which a command chooses its servers, its token and the certificates that it trusts.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use knot_node::storage::{ADMIN_TOKEN_FILE, NODE_KEY_FILE};
-use knot_node::tls::CERT_FILE;
+use knot_node::tls::{CERT_FILE, is_stream};
 
 use super::error::ClientError;
 use crate::cli::connect::{Endpoint, LocalRouting};
+use crate::cli::error::CliError;
 use crate::cli::local::Local;
 use crate::cli::sessions::{LastLogin, path_variable, saved_session};
 
@@ -96,6 +97,14 @@ impl ClientArgs {
             ..self.clone()
         }
     }
+}
+
+/// Fails unless a later process can read `--cacert` too. Call it before you save that path.
+pub(in crate::cli) fn ensure_lasting(cacert: Option<&Path>) -> Result<(), CliError> {
+    if cacert.is_some_and(is_stream) {
+        return Err(CliError::Usage("this command saves the path of --cacert, so it must name a file".to_owned()));
+    }
+    Ok(())
 }
 
 /// Whether this machine has no leaf, no data folder, and no session at the local address.

@@ -29,7 +29,7 @@ use serde_json::json;
 use tokio::time::timeout;
 use toml_edit::{Array, DocumentMut, Item, Table, value};
 
-use crate::cli::client::ClientError;
+use crate::cli::client::{ClientError, ensure_lasting};
 use crate::cli::connect::Endpoint;
 use crate::cli::error::CliError;
 use crate::cli::init::validate;
@@ -78,8 +78,9 @@ pub(in crate::cli) struct ConnectArgs {
 }
 
 pub(super) async fn run(args: &ConnectArgs) -> Result<(), CliError> {
+    ensure_lasting(args.cacert.as_deref())?;
     let path = args.config.clone().unwrap_or_else(default_config);
-    let (draft, former_patterns) = draft(&path, args).map_err(|source| cannot_update(&path, source))?;
+    let (draft, former_patterns) = draft(&path, args).map_err(|source| CliError::cannot("update", &path, source))?;
     let loaded = validate(&path, &draft.to_string())?;
     let local_url = loaded.config.url_at("localhost");
     let cluster_pin = loaded.config.origin.as_ref().and_then(|origin| origin.cluster_pin);
@@ -188,9 +189,9 @@ impl LeafSetup<'_> {
         document["server"]["origin"]["token"] = value(token);
         if let Some(pin) = cluster_pin.filter(|pin| pin.parse::<ClusterPin>().is_ok()) {
             let tls = section(&mut document["server"]["origin"], "tls");
-            tls.map_err(|source| cannot_update(self.path, source))?["cluster_pin"] = value(pin);
+            tls.map_err(|source| CliError::cannot("update", self.path, source))?["cluster_pin"] = value(pin);
         }
-        save(self.path, &document.to_string()).map_err(|source| cannot_update(self.path, source))?;
+        save(self.path, &document.to_string()).map_err(|source| CliError::cannot("update", self.path, source))?;
         Ok(username)
     }
 
@@ -323,8 +324,4 @@ fn section<'a>(parent: &'a mut Item, name: &str) -> io::Result<&'a mut Item> {
 fn save(path: &Path, text: &str) -> io::Result<()> {
     let Ok(before) = fs::metadata(path) else { return write_private(&std::path::absolute(path)?, text.as_bytes()) };
     write_whole(&fs::canonicalize(path)?, text.as_bytes(), |file| fchown(file, Some(before.uid()), None))
-}
-
-fn cannot_update(path: &Path, source: io::Error) -> CliError {
-    CliError::Io { what: format!("cannot update {}", path.display()), source }
 }

@@ -9,7 +9,7 @@ use knot_api::spaces::SpaceList;
 use knot_api::users::WhoAmI;
 use knot_node::storage::write_private;
 
-use crate::cli::client::{Client, ClientArgs};
+use crate::cli::client::{Client, ClientArgs, ensure_lasting};
 use crate::cli::error::CliError;
 use crate::cli::local::Local;
 use crate::cli::output::{print, print_exactly};
@@ -106,6 +106,7 @@ async fn hosts(client: &Client) -> Result<Vec<String>, CliError> {
 
 /// Builds a command with absolute paths, so that it finds the same server from any folder.
 fn proxy_command(args: &ClientArgs, client: &Client) -> Result<String, CliError> {
+    ensure_lasting(args.cacert.as_deref())?;
     let failed = |source| CliError::Io { what: "cannot find the path of knot or its files".to_owned(), source };
     let path = |path: &Path| quoted(&absolute(path).map_err(failed)?.to_string_lossy());
     let program = path(&std::env::current_exe().map_err(failed)?)?;

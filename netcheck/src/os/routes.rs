@@ -48,6 +48,7 @@ struct RouteEntry(Message);
 
 /// Gathers what the kernel knows about the way of a TCP connection to `to`.
 pub(crate) fn surroundings(to: SocketAddr) -> Surroundings {
+    let to = canonical(to);
     let tables = Tables::read(to.ip());
     let flow = connection_to(to);
     let route = tables.connection_route(flow);
@@ -76,6 +77,7 @@ pub(crate) fn surroundings(to: SocketAddr) -> Surroundings {
 
 /// Looks up how packets leave from the sockets that are `bound` to an address, on their way to the peer at `to`.
 pub(crate) fn listener_routes(bound: SocketAddr, to: SocketAddr) -> ListenerRoutes {
+    let to = canonical(to);
     let tables = Tables::read(to.ip());
     let usual = tables.connection_route(connection_to(to));
     let bound_ip = Some(bound.ip().to_canonical()).filter(|ip| !ip.is_unspecified());
@@ -197,6 +199,11 @@ impl Tables {
     }
 }
 
+/// The kernel routes an address such as `::ffff:10.0.0.2` by its tables for IPv4.
+fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
 fn share_next_hop(one: &LocalRoute, other: &LocalRoute) -> bool {
     one.interface == other.interface && one.gateway == other.gateway
 }
@@ -273,5 +280,16 @@ impl RouteEntry {
 
         let has_other_gateway = self.gateway().is_some() && self.gateway() != default.gateway();
         default.interface_index() != self.interface_index() || has_other_gateway
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mapped_address_has_the_route_of_ipv4() {
+        let route = surroundings((Ipv4Addr::LOCALHOST.to_ipv6_mapped(), 1).into()).route.unwrap();
+        assert!(route.is_local && route.network.starts_with("127."), "{route:?}");
     }
 }

@@ -28,8 +28,8 @@ pub(super) const UDP: u8 = 17;
 const TABLE_DEFAULT: u32 = 253;
 const TABLE_MAIN: u32 = 254;
 const TABLE_LOCAL: u32 = 255;
-/// The priority of `from all lookup main`, which every machine has.
-const MAIN_PRIORITY: u32 = 32_766;
+/// The priority and table of `from all lookup local` and `from all lookup main`, which every machine has.
+const USUAL_RULES: [(u32, u32); 2] = [(0, TABLE_LOCAL), (32_766, TABLE_MAIN)];
 
 // The constants of linux/fib_rules.h.
 const FIB_RULE_INVERT: u32 = 2;
@@ -138,7 +138,7 @@ impl Rules {
         Self(messages.iter().map(Rule::decode).collect())
     }
 
-    /// Returns the rule that has led to `decision`, unless it is uncertain or is the usual rule for the table `main`.
+    /// Returns the rule that has led to `decision`, unless it is uncertain or every machine has it.
     pub(super) fn explain(&self, flow: Flow, decision: Decision) -> Option<PolicyRule> {
         let mut resume_at = 0;
         for rule in &self.0 {
@@ -152,8 +152,7 @@ impl Rules {
                 return None;
             }
             if rule.action.can_cause(decision) {
-                let is_usual = rule.priority == MAIN_PRIORITY && rule.selectors.is_empty();
-                return (!is_usual).then(|| PolicyRule { priority: rule.priority, text: rule.to_string() });
+                return (!rule.is_usual()).then(|| PolicyRule { priority: rule.priority, text: rule.to_string() });
             }
 
             // The kernel ignores a jump to a rule that does not exist.
@@ -206,6 +205,11 @@ impl Rule {
             selectors,
             action: Action::decode(message, action).unwrap_or(Action::Nothing),
         }
+    }
+
+    fn is_usual(&self) -> bool {
+        let Action::Lookup { table, suppressed_bits: None } = self.action else { return false };
+        self.selectors.is_empty() && USUAL_RULES.contains(&(self.priority, table))
     }
 
     /// Returns `None` if the answer depends on an unknown selector.
@@ -377,4 +381,22 @@ fn network_text(network: &IpNet) -> String {
 fn ports_text(ports: &RangeInclusive<u16>) -> String {
     let (first, last) = (ports.start(), ports.end());
     if first == last { first.to_string() } else { format!("{first}-{last}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_rules_of_every_machine_are_left_out() {
+        let is_named = |priority, table| {
+            let action = Action::Lookup { table, suppressed_bits: None };
+            let rules = Rules(vec![Rule { priority, is_inverted: false, selectors: Vec::new(), action }]);
+            let destination = [10, 0, 0, 2].into();
+            let flow = Flow { source: None, source_port: 0, destination, destination_port: 1, protocol: TCP, mark: 0 };
+            rules.explain(flow, Decision::Routed { table, prefix_bits: 24 }).is_some()
+        };
+        assert!(!is_named(0, TABLE_LOCAL) && !is_named(32_766, TABLE_MAIN));
+        assert!(is_named(32_766, 52) && is_named(7, TABLE_MAIN));
+    }
 }

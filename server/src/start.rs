@@ -52,6 +52,9 @@ const LOG_TARGET: &str = module_path!();
 /// Time for users to replicate before setup is offered.
 const SETUP_PAUSE: Duration = Duration::from_secs(3);
 const SETUP_POLL: Duration = Duration::from_secs(1);
+/// An idle thread keeps the memory of its last jobs. Periodic jobs, two or three a second, take turns on the idle
+/// threads, and so keep alive as many as there are jobs in this time.
+const IDLE_THREAD_LIFETIME: Duration = Duration::from_millis(400);
 /// A disk that needs more salvages per process must be replaced.
 const SALVAGES_MAX: usize = 8;
 
@@ -96,7 +99,8 @@ pub fn start_server(
     settings: Settings,
     reload: impl Fn() -> Result<Settings, ConfigError> + Send + 'static,
 ) -> Result<Stop, StartError> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().thread_keep_alive(IDLE_THREAD_LIFETIME).enable_all().build()?;
     let outcome = runtime.block_on(async {
         // Install handlers first: an unhandled SIGHUP kills the process, and PID 1 ignores unhandled signals.
         let hang_up = signal(SignalKind::hangup())?;

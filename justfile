@@ -118,7 +118,11 @@ bench-accounts:
 package *formats:
     packaging/build {{formats}}
 
-# Install, upgrade and remove those packages in clean roots; needs root and KNOT_OLD_BINARY
+# Make the archives, packages and image of a release for Linux, in target/release-files
+release *args:
+    packaging/release.py {{args}}
+
+# Install, upgrade and remove the packages of `just package` in clean roots; needs root and KNOT_OLD_BINARY
 package-test *formats:
     packaging/test {{formats}}
 

@@ -12,6 +12,8 @@ import tarfile
 import time
 from pathlib import Path
 
+from embedded import Program
+
 tree, version, arch, level, output = sys.argv[1:]
 USER = 65532
 SECOND_NS = 10**9
@@ -37,8 +39,11 @@ def archive(files):
 
 def root_files():
     files = {name: Path(tree, name).read_bytes() for name in ["usr/bin/knot", "usr/share/doc/knot-server/copyright"]}
-    for library in re.findall(r"/(\S+) \(0x", subprocess.check_output(["ldd", f"{tree}/usr/bin/knot"], text=True)):
-        files[library] = Path("/", library).read_bytes()
+    packages = ["ca-certificates"]
+    if not Program(files["usr/bin/knot"]).is_static():
+        packages += ["libc6", "libgcc-s1"]
+        for library in re.findall(r"/(\S+) \(0x", subprocess.check_output(["ldd", f"{tree}/usr/bin/knot"], text=True)):
+            files[library] = Path("/", library).read_bytes()
     # The build machine's own bundle may contain private authorities.
     authorities = sorted(Path("/usr/share/ca-certificates/mozilla").glob("*.crt"))
     if not authorities:
@@ -46,7 +51,7 @@ def root_files():
     files["etc/ssl/certs/ca-certificates.crt"] = b"\n".join(file.read_bytes() for file in authorities)
     # Vulnerability scanners read these, as in distroless images.
     files["etc/os-release"] = Path("/etc/os-release").read_bytes()
-    for package in ["libc6", "libgcc-s1", "ca-certificates"]:
+    for package in packages:
         files[f"var/lib/dpkg/status.d/{package}"] = subprocess.check_output(["dpkg-query", "--status", package])
         files[f"usr/share/doc/{package}/copyright"] = Path("/usr/share/doc", package, "copyright").read_bytes()
     files["etc/passwd"] = f"knot:x:{USER}:{USER}::/var/lib/knot:/usr/sbin/nologin\n".encode()

@@ -1,4 +1,4 @@
-"""Converts each command's help to a man page: manpages.py BINARY VERSION FOLDER"""
+"""Converts each command's help to a man page: manpages.py BINARY VERSION FOLDER [EMULATOR]"""
 
 import gzip
 import re
@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-binary, version, folder = sys.argv[1:]
+binary, version, folder, *emulator = sys.argv[1:]
 
 
 def escape(text):
@@ -15,7 +15,7 @@ def escape(text):
 
 def write_page(words):
     # Help shows the values of variables, so the environment is replaced.
-    text = subprocess.check_output([binary, *words, "-h"], env={"COLUMNS": "1000"}, text=True)
+    text = subprocess.check_output([*emulator, binary, *words, "-h"], env={"COLUMNS": "1000"}, text=True)
     summary, *lines = text.splitlines()
     name = "-".join(["knot", *words])
     page = [f'.TH {name.upper()} 1 "" "knot {version}"', ".nh", ".ad l", ".SH NAME", rf"{name} \- {escape(summary)}"]

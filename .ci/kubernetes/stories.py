@@ -18,9 +18,10 @@ from pathlib import Path
 from guide import Guide, shell
 
 HERE = Path(__file__).resolve().parent
-REPOSITORY = HERE.parents[1]
+# The manual and `deploy` come from an unpacked release, or else from the repository.
+SHARE = Path(os.environ.get("KNOT_SHARE", HERE.parents[1]))
 LAB = Path(os.environ["LAB"])
-PAGE = REPOSITORY / "docs/operate/kubernetes.md"
+PAGE = SHARE / "docs/operate/kubernetes.md"
 CHART = "deploy/helm/knot --values values.yaml"
 WAIT_S = 120
 
@@ -283,7 +284,7 @@ def enter(story: str) -> None:
     is_new = not folder.exists()
     folder.mkdir(exist_ok=True)
     os.chdir(folder)
-    shell(f"cp -r {REPOSITORY}/deploy .; kubectl config set-context --current --namespace {story}")
+    shell(f"cp -r {SHARE}/deploy .; kubectl config set-context --current --namespace {story}")
     if is_new:
         shell(f"kubectl create namespace {story}")
         shell(f"kubectl label namespace {story} pod-security.kubernetes.io/enforce=restricted")

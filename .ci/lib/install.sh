@@ -95,6 +95,21 @@ install_helm() {
   fi
 }
 
+# The C compiler and Rust's libraries for other targets. Fails if it cannot install them.
+install_zig() { # target...
+  has_python && install_python "$tools/zig" packaging/requirements.txt && rustup --quiet target add "$@"
+}
+
+# What packaging/release.py needs. Fails if it cannot install it all.
+install_release_tools() {
+  local program
+  install_debian rpmbuild:rpm qemu-aarch64-static:qemu-user-static /lib/ld-musl-x86_64.so.1:musl jq
+  for program in rpmbuild qemu-aarch64-static /lib/ld-musl-x86_64.so.1 jq; do
+    command -v "$program" >/dev/null || return 1
+  done
+  install_zig {x86_64,aarch64}-unknown-linux-musl
+}
+
 # The programs of .ci/kubernetes/lab. Fails if it cannot install them all.
 install_kubernetes() {
   local package program unpacked=$tools/kubernetes-debian

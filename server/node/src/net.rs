@@ -133,10 +133,11 @@ impl Network for OsNetwork {
 impl Datagrams for Arc<UdpSocket> {
     fn send(&self, bytes: &[u8], to: SocketAddr) {
         // The engine tolerates loss.
-        let _ = self.try_send_to(bytes, to);
+        let _ = self.try_send_to(bytes, os::datagram_destination(self, to));
     }
 
     fn send_checked(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
+        let to = os::datagram_destination(self, to);
         // `try_send_to` fails until tokio has polled a new socket.
         SockRef::from(&**self).send_to(bytes, &to.into()).map(drop)
     }

@@ -13,7 +13,8 @@ use self::fallback as system;
 use self::linux as system;
 pub use self::system::{HAS_LAUNCHD, OPEN_FILES_MAX, abstract_socket, limit_memory, resident_bytes};
 pub(crate) use self::system::{
-    interface_addresses, preallocates, read_cached, routed_networks, set_user_timeout, uncache, update_free_space,
+    datagram_destination, interface_addresses, preallocates, read_cached, routed_networks, set_user_timeout, uncache,
+    update_free_space,
 };
 
 /// Limits a resource of this process for good. A lower limit stays.
@@ -26,7 +27,7 @@ pub fn lower_limit(resource: Resource, limit: u64) -> io::Result<()> {
 mod linux {
     use std::fs::{self, File};
     use std::io;
-    use std::net::{Ipv4Addr, Ipv6Addr};
+    use std::net::{self, Ipv4Addr, Ipv6Addr};
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::SocketAddr;
     use std::time::Duration;
@@ -34,7 +35,7 @@ mod linux {
     use rustix::fs::FsWord;
     use rustix::process::Resource;
     use socket2::SockRef;
-    use tokio::net::TcpStream;
+    use tokio::net::{TcpStream, UdpSocket};
 
     /// The types of file systems, from `linux/magic.h`.
     const EXT4: FsWord = 0xef53;
@@ -68,6 +69,11 @@ mod linux {
     /// Closes the connection if sent data stays unacknowledged for `timeout`.
     pub(crate) fn set_user_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
         SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
+    }
+
+    /// The form of `to` that the socket accepts. Here, a socket on `[::]` accepts an IPv4 address as it is.
+    pub(crate) fn datagram_destination(_: &UdpSocket, to: net::SocketAddr) -> net::SocketAddr {
+        to
     }
 
     /// Asks the kernel to drop the file's clean pages from the page cache. A failure is ignored.
@@ -120,12 +126,12 @@ mod linux {
 mod fallback {
     use std::fs::File;
     use std::io;
-    use std::net::{Ipv4Addr, Ipv6Addr};
+    use std::net::{self, Ipv4Addr, Ipv6Addr};
     use std::os::unix::net::SocketAddr;
     use std::time::Duration;
 
     use nix::sys::resource::{UsageWho, getrusage};
-    use tokio::net::TcpStream;
+    use tokio::net::{TcpStream, UdpSocket};
 
     const MEMORY_POLL: Duration = Duration::from_millis(10);
 
@@ -168,6 +174,16 @@ mod fallback {
         Ok(())
     }
 
+    /// A socket on `[::]` refuses an IPv4 address, unless that is mapped into IPv6.
+    pub(crate) fn datagram_destination(socket: &UdpSocket, to: net::SocketAddr) -> net::SocketAddr {
+        if let net::IpAddr::V4(ip) = to.ip()
+            && socket.local_addr().is_ok_and(|bound| bound.is_ipv6())
+        {
+            return (ip.to_ipv6_mapped(), to.port()).into();
+        }
+        to
+    }
+
     pub(crate) fn uncache(_: &File) {}
 
     /// The page cache cannot be queried here, so every read goes to a thread that may block.
@@ -189,5 +205,23 @@ mod fallback {
 
     pub(crate) fn interface_addresses() -> Vec<Ipv6Addr> {
         Vec::new()
+    }
+}
+
+#[cfg(all(test, not(target_os = "linux")))]
+mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
+    use std::time::Duration;
+
+    use crate::net::{Datagrams, Network, OsNetwork};
+
+    #[tokio::test]
+    async fn a_dual_stack_socket_sends_to_an_ipv4_address() {
+        let receiver = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        receiver.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let sender = OsNetwork.bind((Ipv6Addr::UNSPECIFIED, 0).into()).await.unwrap();
+
+        sender.send_checked(b"ping", receiver.local_addr().unwrap()).unwrap();
+        assert_eq!(receiver.recv(&mut [0; 8]).unwrap(), 4);
     }
 }

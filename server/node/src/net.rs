@@ -158,9 +158,16 @@ impl Listener for OsListener {
     type Stream = TcpStream;
 
     async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
-        let (stream, from) = self.listener.accept().await?;
-        (self.tune)(&stream)?;
-        Ok((stream, from))
+        // On macOS, a connection that was reset in the backlog may have no address, and refuses all options. That is
+        // no failure of the listener, which would make the caller pause.
+        loop {
+            let (stream, from) = match self.listener.accept().await {
+                Err(error) if lacks_address(&error) => continue,
+                accepted => accepted?,
+            };
+            let _ = (self.tune)(&stream);
+            return Ok((stream, from));
+        }
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -231,6 +238,11 @@ fn listener(on: SocketAddr) -> io::Result<TcpListener> {
     socket.bind(&on.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())
+}
+
+/// Whether `accept` has returned a connection without an address. tokio reports that, and not the system.
+fn lacks_address(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidInput && error.raw_os_error().is_none()
 }
 
 /// Opens a socket for a local address, and returns it with the address to bind.

@@ -210,10 +210,12 @@ mod fallback {
 
 #[cfg(all(test, not(target_os = "linux")))]
 mod tests {
-    use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
+    use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
     use std::time::Duration;
 
-    use crate::net::{Datagrams, Network, OsNetwork};
+    use socket2::SockRef;
+
+    use crate::net::{Datagrams, Listener, Network, OsNetwork};
 
     #[tokio::test]
     async fn a_dual_stack_socket_sends_to_an_ipv4_address() {
@@ -223,5 +225,19 @@ mod tests {
 
         sender.send_checked(b"ping", receiver.local_addr().unwrap()).unwrap();
         assert_eq!(receiver.recv(&mut [0; 8]).unwrap(), 4);
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_was_reset_in_the_backlog_does_not_fail_the_listener() {
+        for loopback in [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)] {
+            let mut listener = OsNetwork.listen((loopback, 0).into()).await.unwrap();
+            let address = listener.local_addr().unwrap();
+            let reset = TcpStream::connect(address).unwrap();
+            SockRef::from(&reset).set_linger(Some(Duration::ZERO)).unwrap();
+            drop(reset);
+
+            let next = TcpStream::connect(address).unwrap();
+            while listener.accept().await.unwrap().1 != next.local_addr().unwrap() {}
+        }
     }
 }

@@ -24,6 +24,7 @@ use knot_domain::backup::{Backup, Encryption, TASK};
 use knot_domain::coordinator::{Run, Task};
 use knot_node::handle::{ServerEngine, Stopped};
 use knot_node::net::BoxedFuture;
+use knot_node::os::sync_anywhere;
 use knot_node::{sandbox, storage, text};
 use tokio::task::spawn_blocking;
 
@@ -350,11 +351,11 @@ impl PartialFile {
 
     /// Syncs the file, gives it its name, and syncs the folder.
     pub(crate) fn finish(mut self) -> io::Result<()> {
-        self.file.sync_all()?;
+        sync_anywhere(&self.file)?;
         fs::rename(&self.partial, &self.path)?;
         // Another process may use the partial name next, so `drop` must not delete it.
         self.partial.clear();
-        self.path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+        self.path.parent().map_or(Ok(()), |folder| sync_anywhere(&File::open(folder)?))
     }
 }
 

@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use self::fallback as system;
 #[cfg(target_os = "linux")]
 use self::linux as system;
-pub use self::system::{HAS_LAUNCHD, OPEN_FILES_MAX, abstract_socket, limit_memory, resident_bytes};
+pub use self::system::{HAS_LAUNCHD, OPEN_FILES_MAX, abstract_socket, limit_memory, resident_bytes, sync_anywhere};
 pub(crate) use self::system::{
     datagram_destination, interface_addresses, preallocates, read_cached, routed_networks, set_user_timeout, uncache,
     update_free_space,
@@ -64,6 +64,11 @@ mod linux {
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
         let kilobytes: u64 = line.trim().strip_suffix(" kB")?.trim().parse().ok()?;
         Some(kilobytes * 1_024)
+    }
+
+    /// Syncs a file or folder that may be on any file system, such as a network share.
+    pub fn sync_anywhere(file: &File) -> io::Result<()> {
+        file.sync_all()
     }
 
     /// Closes the connection if sent data stays unacknowledged for `timeout`.
@@ -131,6 +136,7 @@ mod fallback {
     use std::time::Duration;
 
     use nix::sys::resource::{UsageWho, getrusage};
+    use rustix::io::Errno;
     use tokio::net::{TcpStream, UdpSocket};
 
     const MEMORY_POLL: Duration = Duration::from_millis(10);
@@ -167,6 +173,18 @@ mod fallback {
     #[must_use]
     pub fn resident_bytes() -> Option<u64> {
         None
+    }
+
+    /// Syncs a file or folder that may be on any file system, such as a network share.
+    ///
+    /// On macOS, `sync_all` is `F_FULLFSYNC`, which SMB and FUSE may refuse. `fsync` then hands over the data, but may
+    /// leave it in the drive's cache. That is too weak for the store, which therefore does not use this function.
+    pub fn sync_anywhere(file: &File) -> io::Result<()> {
+        let Err(error) = file.sync_all() else { return Ok(()) };
+        match Errno::from_io_error(&error) {
+            Some(Errno::NOTSUP | Errno::NOTTY | Errno::INVAL) => Ok(rustix::fs::fsync(file)?),
+            _ => Err(error),
+        }
     }
 
     /// Keepalive, failure detection and the stream's own write timeout still close a dead connection, but later.

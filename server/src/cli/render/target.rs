@@ -17,6 +17,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::{fmt, process};
 
+use knot_node::os::sync_anywhere;
+
 use crate::cli::error::CliError;
 
 /// Linux follows this many symbolic links in one path.
@@ -71,7 +73,7 @@ impl TargetFile {
         }
 
         // The file has changed by now, and some file systems cannot sync a folder.
-        let _ = File::open(folder_of(&new.real)).and_then(|folder| folder.sync_all());
+        let _ = File::open(folder_of(&new.real)).and_then(|folder| sync_anywhere(&folder));
         Ok(())
     }
 
@@ -165,7 +167,7 @@ fn write_new(path: &Path, content: &[u8], like: Option<&Metadata>) -> io::Result
     }
 
     file.write_all(content)?;
-    file.sync_all()
+    sync_anywhere(&file)
 }
 
 fn marker_of(real: &Path) -> PathBuf {

@@ -142,7 +142,7 @@ impl Supervisor {
             let domain = launchd_domain();
             // This fails if the service is not loaded yet.
             let _ = call("launchctl", &["bootout", &format!("{domain}/{LABEL}")]);
-            return call("launchctl", &["bootstrap", &domain, &file.display().to_string()]);
+            return bootstrap(&domain, &file);
         }
 
         call("systemctl", &["--user", "daemon-reload"])?;
@@ -181,6 +181,22 @@ impl Supervisor {
             format!("journalctl --user --unit {UNIT}")
         }
     }
+}
+
+/// Loads a service into launchd. `bootout` returns before the old service has stopped, and until then this fails.
+fn bootstrap(domain: &str, file: &Path) -> Result<(), CliError> {
+    // launchd kills a service at most 20 s after it has asked it to stop.
+    const RETRIES_MAX: u32 = 25;
+    const PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
+
+    let load = || call("launchctl", &["bootstrap", domain, &file.display().to_string()]);
+    for _ in 0..RETRIES_MAX {
+        if load().is_ok() {
+            return Ok(());
+        }
+        std::thread::sleep(PAUSE);
+    }
+    load()
 }
 
 fn launchd_domain() -> String {

@@ -9,13 +9,11 @@ use std::fs;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use knot_domain::leaves::Problem;
 use knot_domain::leaves::link::MESSAGE_BYTES_MAX;
 use knot_domain::leaves::wire::{FromHub, Pulled, Pushed, Request};
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Editor, Scope};
 use knot_engine::{NodeId, Wall};
-use knot_measure::Counters;
 use serde_json::json;
 use steps::leaves::fixture::{
     Cluster, ManualLeaf, TIMEOUT, create, id, merge, path, wait_for_code, wait_for_status, wait_for_value,
@@ -358,6 +356,9 @@ fn a_long_push_of_one_document_is_not_sent_back() {
 #[cfg(target_os = "linux")]
 #[test]
 fn scale_one_change_reaches_every_leaf() {
+    use futures_util::future::join_all;
+    use knot_measure::Counters;
+
     let (cluster, count) = (Cluster::start(1, "30d"), scaled(1_000));
     let server = &cluster.servers[0];
     let users: Vec<_> = (0..count / 50).map(|n| cluster.user(&format!("user{n}"))).collect();

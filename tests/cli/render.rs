@@ -10,7 +10,7 @@ use steps::mirror::{PATIENCE, start};
 use steps::operate::Shell;
 use steps::render::{Background, put, read};
 use support::cluster::wait_until_equal;
-use support::{Server, Setup, TOKEN, wait_for};
+use support::{Server, Setup, TOKEN, process, wait_for};
 
 use crate::documents::mirror::api_token;
 
@@ -33,11 +33,10 @@ fn wait_for_file(shell: &Shell, name: &str, text: &str) {
     wait_for(&format!("{name} is {text:?}"), PATIENCE, || (read(shell, name) == text).then_some(()));
 }
 
-/// Waits until the process whose id is in the file has ended. An orphan may stay a zombie until init reaps it.
+/// Waits until the process whose id is in the file has ended.
 fn wait_for_end_of(shell: &Shell, name: &str) {
-    let status = format!("/proc/{}/status", read(shell, name).trim());
-    let has_ended = || fs::read_to_string(&status).ok().is_none_or(|status| status.contains("(zombie)"));
-    wait_for("the process has ended", PATIENCE, || has_ended().then_some(()));
+    let pid = read(shell, name).trim().parse().unwrap();
+    wait_for("the process has ended", PATIENCE, || process::has_ended(pid).then_some(()));
 }
 
 #[test]
@@ -113,10 +112,7 @@ fn a_watch_retries_its_command_and_never_overlaps_it() {
     wait_for_file(&shell, "seen", "firstfirst20");
     fs::write(shell.path("gate"), "").unwrap();
     wait_for_file(&shell, "seen", "firstfirst2020");
-    let children = format!("/proc/{0}/task/{0}/children", watch.child.id());
-    wait_for("no child is left", PATIENCE, || {
-        fs::read_to_string(&children).unwrap_or_default().is_empty().then_some(())
-    });
+    wait_for("no child is left", PATIENCE, || (!process::has_children(watch.child.id())).then_some(()));
 }
 
 #[test]

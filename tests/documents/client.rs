@@ -18,7 +18,7 @@ use support::authority::Authority;
 use support::between::Between;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal, wait_until_reads};
 use support::proxy::Proxy;
-use support::{START_TIMEOUT, Server, Setup, TOKEN, wait_for};
+use support::{START_TIMEOUT, Server, Setup, TOKEN, process, wait_for};
 use tokio::time::timeout;
 
 /// The example that opens the crate's documentation.
@@ -33,8 +33,7 @@ mod documented {
 /// The signal takes effect only when the process next runs.
 fn freeze(server: &Server) {
     server.signal("STOP");
-    let status = format!("/proc/{}/status", server.pid());
-    wait_for("the server has stopped", START_TIMEOUT, || fs::read_to_string(&status).unwrap().find("(stopped)"));
+    wait_for("the server has stopped", START_TIMEOUT, || process::is_stopped(server.pid()).then_some(()));
 }
 
 #[test]

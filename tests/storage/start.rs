@@ -217,6 +217,7 @@ fn unset_zone_and_name_keep_their_stored_values() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn the_soft_limit_of_open_files_is_raised() {
     let server = Server::start(Setup::new("n1", "au"));
     let limits = fs::read_to_string(format!("/proc/{}/limits", server.pid())).unwrap();

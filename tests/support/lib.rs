@@ -21,6 +21,7 @@ pub mod nomad;
 pub mod output;
 #[cfg(target_os = "linux")]
 pub mod podman;
+pub mod process;
 pub mod proxy;
 pub mod releases;
 mod skip;
@@ -131,6 +132,7 @@ pub fn free_port() -> u16 {
 
 /// Must not occupy the port even briefly: a process that another thread spawns holds all open sockets until its `exec`.
 /// A reusable TCP socket that does not listen blocks nobody. UDP has no such state, so the kernel's table is read.
+#[cfg(target_os = "linux")]
 fn is_free(port: u16) -> bool {
     let probe = tokio::net::TcpSocket::new_v4().unwrap();
     probe.set_reuseaddr(true).unwrap();
@@ -139,6 +141,12 @@ fn is_free(port: u16) -> bool {
     let lists_port = |table| fs::read_to_string(table).is_ok_and(|text| text.lines().any(has_port));
     probe.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
         && !["/proc/net/udp", "/proc/net/udp6"].into_iter().any(lists_port)
+}
+
+/// Here, even a socket that does not listen occupies its port, so this only looks for a listener.
+#[cfg(not(target_os = "linux"))]
+fn is_free(port: u16) -> bool {
+    std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err()
 }
 
 #[derive(Clone, Debug)]

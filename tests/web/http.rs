@@ -602,10 +602,11 @@ fn health_and_metrics_are_open() {
         let text = open.get("/metrics").expect(200).text();
         text.lines().any(|found| found == "knot_http_connections 1").then_some(())
     });
-    for name in ["knot_http_request_duration_seconds_bucket", "knot_process_resident_memory_bytes", "knot_queue_depth"]
-    {
+    for name in ["knot_http_request_duration_seconds_bucket", "knot_queue_depth"] {
         assert!(text.contains(name), "{name} in\n{text}");
     }
+    #[cfg(target_os = "linux")]
+    assert!(text.contains("knot_process_resident_memory_bytes"), "{text}");
 }
 
 #[test]

@@ -76,6 +76,7 @@ fn a_closed_pipe_changes_neither_the_work_nor_the_exit_code() {
         );
     }
     server.client().get("/api/documents/rows/599").expect(200);
+    #[cfg(target_os = "linux")]
     shell.expect("knot doc get a/b > /dev/full", 1, "cannot write");
 }
 

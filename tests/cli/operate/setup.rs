@@ -157,6 +157,7 @@ fn the_json_log_escapes_direction_overrides() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn under_systemd_an_invalid_file_fails_the_reload_with_the_priority_of_an_error() {
     let shell = Shell::new();
     fs::write(shell.path("valid.toml"), "").unwrap();

@@ -88,9 +88,6 @@ impl EndLineSearch {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-    use std::process::{Command, Stdio};
-
     use futures_util::{FutureExt, TryStreamExt};
 
     use super::*;
@@ -111,6 +108,15 @@ mod tests {
             assert_eq!((&text[..], ends), (&b"x\x1e\x1eKNOT_y\x1eKN"[..], 1), "{size}");
         }
     }
+}
+
+/// The script runs only in containers, so only the shells of Linux matter.
+#[cfg(all(test, target_os = "linux"))]
+mod script_tests {
+    use std::io::Write as _;
+    use std::process::{Command, Stdio};
+
+    use super::*;
 
     #[test]
     fn every_shell_passes_the_words_and_the_exit_code_unchanged() {

@@ -10,8 +10,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use knot_domain::leaves::Problem;
-use knot_domain::leaves::link::MESSAGE_BYTES_MAX;
-use knot_domain::leaves::wire::{FromHub, Pulled, Pushed, Request};
+use knot_domain::leaves::wire::{Pulled, Pushed};
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Editor, Scope};
 use knot_engine::{NodeId, Wall};
 use serde_json::json;
@@ -357,6 +356,8 @@ fn a_long_push_of_one_document_is_not_sent_back() {
 #[test]
 fn scale_one_change_reaches_every_leaf() {
     use futures_util::future::join_all;
+    use knot_domain::leaves::link::MESSAGE_BYTES_MAX;
+    use knot_domain::leaves::wire::{FromHub, Request};
     use knot_measure::Counters;
 
     let (cluster, count) = (Cluster::start(1, "30d"), scaled(1_000));

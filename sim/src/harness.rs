@@ -11,7 +11,10 @@
 //! | `accuracy`, `inspector`, `status` | poll what the servers say about themselves |
 //! | `findings`, `archive` | record what the level and the monitors have seen |
 
-#![cfg_attr(not(all(feature = "l2", feature = "l3")), expect(dead_code, reason = "each level uses only a part"))]
+#![cfg_attr(
+    not(all(feature = "l2", feature = "l3", target_os = "linux")),
+    expect(dead_code, reason = "each level uses only a part")
+)]
 
 pub(crate) mod accuracy;
 mod archive;

@@ -19,7 +19,6 @@ pub mod netns;
 #[cfg(target_os = "linux")]
 pub mod nomad;
 pub mod output;
-#[cfg(target_os = "linux")]
 pub mod podman;
 pub mod process;
 pub mod proxy;

@@ -356,7 +356,7 @@ impl Links {
     }
 
     /// When a real TCP segment arrives, or `None` if it is lost. The kernel retransmits.
-    #[cfg(feature = "l3")]
+    #[cfg(all(feature = "l3", target_os = "linux"))]
     pub(crate) fn carry_segment(&mut self, (from, to): (usize, usize), bytes: usize, now: Instant) -> Option<Instant> {
         let stalled = |node: usize| self.uplinks[node].streams_stalled > 0;
         let dropped = self.is_blocked(from, to) || stalled(from) || stalled(to);

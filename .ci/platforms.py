@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-# An emulated debug build is about a hundred times as slow as a release.
+# An emulated debug build takes minutes for a run of the swarm.
 TIMEOUT_S = 900
 DOCUMENTS = 1_500
 TRACES = [
@@ -69,7 +69,8 @@ class Server:
     @contextmanager
     def running(self, platform: Platform) -> Iterator[subprocess.Popen[bytes]]:
         with (self.folder / "log").open("a") as log:
-            process = subprocess.Popen([*platform.command("knot"), "server", "--config", self.config], stderr=log)
+            command = [*platform.command("knot"), "server", "--config", str(self.config)]
+            process = subprocess.Popen(command, stdout=log, stderr=log)
         try:
             self.ask(platform, "wait", "--timeout", "2m")
             yield process

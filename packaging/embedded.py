@@ -23,11 +23,17 @@ class Library:
 
     name: str
     licence: str
-    notice: Path
+    notice: Path | None = None
     version: str | None = None
+
+    def licence_text(self) -> str:
+        if self.notice and self.notice.exists():
+            return self.notice.read_text()
+        return f"Copyright the contributors to {self.name}. Licensed under {self.licence}.\n"
 
 
 MUSL = Library("musl", "MIT", Path("/usr/share/doc/musl/copyright"))
+ZIG = Library("zig-libc", "MIT")
 LIBUNWIND = Library("llvm-libunwind", "Apache-2.0 WITH LLVM-exception", Path("/usr/share/common-licenses/Apache-2.0"))
 GLIBC = Library("glibc", "LGPL-2.1-or-later", Path("/usr/share/doc/libc6/copyright"))
 LIBGCC = Library("libgcc", "GPL-3.0-or-later WITH GCC-exception-3.1", Path("/usr/share/doc/libgcc-s1/copyright"))
@@ -75,7 +81,10 @@ class Program:
         rust = Library("rust-std", "MIT OR Apache-2.0", Path("/usr/share/common-licenses/Apache-2.0"), version)
         if not self.is_static():
             return [rust]
-        return [rust, GLIBC, LIBGCC] if b"GLIBC_TUNABLES" in own else [rust, MUSL, LIBUNWIND]
+        if b"GLIBC_TUNABLES" in own:
+            return [rust, GLIBC, LIBGCC]
+        # GCC has compiled the musl that comes with Rust. zig compiles its own, and replaces some of its functions.
+        return [rust, MUSL, LIBUNWIND] if b"GCC: (" in own else [rust, MUSL, LIBUNWIND, ZIG]
 
     def field(self, kind: str, offset: int) -> int:
         return int(struct.unpack_from(f"<{kind}", self.content, offset)[0])

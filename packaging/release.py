@@ -89,7 +89,7 @@ def check_packing_tools() -> None:
     tools = {"dpkg-deb": "dpkg", "rpmbuild": "rpm", "readelf": "binutils"}
     tools |= {f"qemu-{t.machine}-static": "qemu-user-static" for t in LINUX if t.machine != os.uname().machine}
     missing = [package for tool, package in tools.items() if not shutil.which(tool)]
-    if not MUSL.notice.exists():
+    if not (MUSL.notice and MUSL.notice.exists()):
         missing.append("musl")
     if missing:
         raise ReleaseError(f"packing needs these packages of Debian or Ubuntu: {' '.join(sorted(set(missing)))}")

@@ -40,7 +40,7 @@ def add_libraries(program: Program, parent: str) -> None:
         components[reference] = {field: value for field, value in described.items() if value is not None}
         graph[parent].add(reference)
 
-        text = library.notice.read_text() if library.notice.exists() else f"Licensed under {library.licence}.\n"
+        text = library.licence_text()
         if library.name not in texts[text]:
             texts[text].append(library.name)
 

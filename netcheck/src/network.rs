@@ -93,7 +93,7 @@ pub struct OsNetwork;
 
 impl Network for OsNetwork {
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
-        Box::pin(async move { Ok(tokio::net::lookup_host((host, port)).await?.collect()) })
+        Box::pin(knot_lookup::host(host, port))
     }
 
     fn route(&self, to: SocketAddr) -> Option<Route> {

@@ -136,7 +136,7 @@ async fn connect_through(proxy: &HttpProxy, routing: &dyn Routing, url: &ServerU
 }
 
 async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect((host, port)).await?;
+    let stream = TcpStream::connect(&knot_lookup::host(host, port).await?[..]).await?;
     let _ = stream.set_nodelay(true);
     Ok(stream)
 }

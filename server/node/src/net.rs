@@ -126,7 +126,7 @@ impl Network for OsNetwork {
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
-        Ok(tokio::net::lookup_host(address).await?.collect())
+        knot_lookup::address(address).await
     }
 }
 

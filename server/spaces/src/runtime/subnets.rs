@@ -89,7 +89,7 @@ impl Addressing {
         for peer in &self.peers {
             match peer.parse::<IpAddr>() {
                 Ok(address) => taken.extend(as_network(address)),
-                Err(_) => names.push(tokio::net::lookup_host((peer.clone(), 0))),
+                Err(_) => names.push(knot_lookup::host(peer, 0)),
             }
         }
 

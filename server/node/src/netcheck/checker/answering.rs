@@ -205,6 +205,6 @@ async fn resolve_on_host(address: &Address, source: Option<SocketAddr>) -> Optio
     }
 
     let host = source?.ip().to_canonical();
-    let mut resolved = timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(&*address.0)).await.ok()?.ok()?;
-    resolved.find(|found| found.ip() == host)
+    let resolved = timeout(RESOLVE_TIMEOUT, knot_lookup::address(&address.0)).await.ok()?.ok()?;
+    resolved.into_iter().find(|found| found.ip() == host)
 }

@@ -156,6 +156,26 @@ fn the_json_log_escapes_direction_overrides() {
     assert!(serde_json::from_str::<serde_json::Value>(line).unwrap().to_string().contains("KNOT_A\u{202e}B"));
 }
 
+/// `true` stands in for systemd, which `packaging/test` runs.
+#[test]
+#[cfg(target_os = "linux")]
+fn the_service_of_a_leaf_never_runs_on_the_data_of_the_working_directory() {
+    let shell = Shell::new();
+    fs::write(shell.path("knot.toml"), "[server.origin]\nserver = 'http://127.0.0.1:9'\ntoken = 't'\n").unwrap();
+    shell.run(
+        "mkdir -p links project/knot-data && ln -s $(type -P knot) links/knot && ln -s $(type -P true) links/systemctl",
+    );
+    let install = "cd project && PATH=$HOME/links:$PATH knot leaf service install --config ../knot.toml";
+    shell.expect(install, 2, "set data_dir");
+
+    shell.run(&format!("rmdir project/knot-data && {install}"));
+    let unit = fs::read_to_string(shell.path(".config/systemd/user/knot-leaf.service")).unwrap();
+    let home = shell.path("").canonicalize().unwrap().display().to_string();
+    let start =
+        format!("ExecStart=\":{home}/links/knot\" server --config \"{home}/knot.toml\"\nWorkingDirectory={home}/\n");
+    assert!(unit.contains(&start), "{unit}");
+}
+
 #[test]
 #[cfg(target_os = "linux")]
 fn under_systemd_an_invalid_file_fails_the_reload_with_the_priority_of_an_error() {

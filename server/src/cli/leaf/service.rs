@@ -14,7 +14,6 @@ use knot_node::storage::write_private;
 use self::definition::{LABEL, Service};
 use super::connect::default_config;
 use crate::cli::error::CliError;
-use crate::cli::local::resolve_path;
 use crate::cli::output::{print, printable};
 use crate::config::{SETTINGS, Settings, host_name, read_file};
 
@@ -71,10 +70,11 @@ pub(super) fn run(command: &ServiceCommand) -> Result<(), CliError> {
 
 /// Describes the service that runs the leaf of a configuration.
 fn describe(config: &Path, home: &Path) -> Result<Service, CliError> {
-    let config = std::path::absolute(config).map_err(|source| CliError::cannot("find", config, source))?;
+    let config = in_real_folder(config)?;
+    let folder = config.parent().unwrap_or(home);
     let settings = read_leaf_settings(&config, home)?;
-    let folder = working_folder(&settings.config.data_dir, config.parent().unwrap_or(home));
-    let program = env::current_exe().map_err(|source| CliError::cannot("find", Path::new("knot"), source))?;
+    check_data_dir(&settings.config.data_dir, folder, &config)?;
+    let program = own_path()?;
 
     let mut variables = Vec::new();
     for name in PASSED_ON {
@@ -82,12 +82,7 @@ fn describe(config: &Path, home: &Path) -> Result<Service, CliError> {
             variables.push((name, plain_text(Path::new(&value))?));
         }
     }
-    Ok(Service {
-        program: plain_text(&program)?,
-        config: plain_text(&config)?,
-        folder: plain_text(&folder)?,
-        variables,
-    })
+    Ok(Service { program: plain_text(&program)?, config: plain_text(&config)?, folder: plain_text(folder)?, variables })
 }
 
 /// Reads the configuration as the service will, without the shell's variables. Fails unless it describes a leaf.
@@ -111,13 +106,46 @@ fn read_leaf_settings(config: &Path, home: &Path) -> Result<Settings, CliError> 
     Ok(settings)
 }
 
-/// The folder from which a relative `data_dir` leads to the data that other commands find. A leaf without data
-/// creates it beside its configuration.
-fn working_folder(data_dir: &Path, config_folder: &Path) -> PathBuf {
-    let found = resolve_path(data_dir, Some(config_folder));
-    match env::current_dir() {
-        Ok(here) if found.is_relative() && found.exists() => here,
-        Ok(_) | Err(_) => config_folder.to_owned(),
+/// Fails if a relative `data_dir` leads to other data from here than from the `folder` in which the service runs.
+///
+/// That data may be the leaf's, with unsent edits. Or it may be another server's, which the leaf would upload.
+fn check_data_dir(data_dir: &Path, folder: &Path, config: &Path) -> Result<(), CliError> {
+    let Ok(from_here) = data_dir.canonicalize() else { return Ok(()) };
+    let from_service = folder.join(data_dir);
+    if from_service.canonicalize().is_ok_and(|real| real == from_here) {
+        return Ok(());
+    }
+
+    let [here, service, config] = [&from_here, &from_service, config].map(Path::display);
+    Err(CliError::Usage(format!(
+        "the leaf's data may be in {here} or in {service}: set data_dir in {config} to an absolute path"
+    )))
+}
+
+/// The path by which the user has called this program. It may be a link, which an upgrade points at the new version.
+fn own_path() -> Result<PathBuf, CliError> {
+    let real = env::current_exe().and_then(fs::canonicalize);
+    let real = real.map_err(|source| CliError::cannot("find", Path::new("knot"), source))?;
+
+    let called = PathBuf::from(env::args_os().next().unwrap_or_default());
+    let candidates = if called.components().count() > 1 {
+        vec![called]
+    } else {
+        env::split_paths(&env::var_os("PATH").unwrap_or_default()).map(|folder| folder.join(&called)).collect()
+    };
+    match candidates.iter().find(|path| path.canonicalize().is_ok_and(|found| found == real)) {
+        Some(path) => in_real_folder(path),
+        None => Ok(real),
+    }
+}
+
+/// The absolute path of a file, without the `..` that systemd refuses. The file itself may remain a link.
+fn in_real_folder(file: &Path) -> Result<PathBuf, CliError> {
+    let cannot_find = |source| CliError::cannot("find", file, source);
+    let absolute = std::path::absolute(file).map_err(cannot_find)?;
+    match (absolute.parent(), absolute.file_name()) {
+        (Some(folder), Some(name)) => Ok(folder.canonicalize().map_err(cannot_find)?.join(name)),
+        (None, _) | (_, None) => Ok(absolute),
     }
 }
 
@@ -131,6 +159,13 @@ fn plain_text(path: &Path) -> Result<String, CliError> {
 
 impl Supervisor {
     fn install(&self, service: &Service) -> Result<(), CliError> {
+        if !HAS_LAUNCHD {
+            // Under `su`, for example, the user has no service manager.
+            call("systemctl", &["--user", "show-environment"]).map_err(|error| {
+                CliError::NotSo(format!("{error}; run this in a login of the user's own, such as over SSH"))
+            })?;
+        }
+
         let file = self.file();
         let text = if HAS_LAUNCHD { service.property_list(&self.log()) } else { service.unit() };
         let folder = file.parent().unwrap_or(&self.home);
@@ -146,7 +181,8 @@ impl Supervisor {
         }
 
         call("systemctl", &["--user", "daemon-reload"])?;
-        call("systemctl", &["--user", "enable", UNIT])?;
+        // With the path, this also works if the service manager has another XDG_CONFIG_HOME.
+        call("systemctl", &["--user", "enable", &file.display().to_string()])?;
         call("systemctl", &["--user", "restart", UNIT]).map_err(|_| {
             CliError::NotSo(format!("the leaf has not started: stop a leaf that runs by hand, or see `{}`", self.log()))
         })
@@ -169,8 +205,7 @@ impl Supervisor {
         if HAS_LAUNCHD {
             return self.home.join(format!("Library/LaunchAgents/{LABEL}.plist"));
         }
-        let configured = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|folder| folder.is_absolute());
-        configured.unwrap_or_else(|| self.home.join(".config")).join("systemd/user").join(UNIT)
+        self.home.join(".config/systemd/user").join(UNIT)
     }
 
     /// The file that has the log, or the command that shows it.

@@ -13,6 +13,7 @@
 //! | tag | in the flags of England, Scotland and Wales |
 
 use std::fmt::Write as _;
+use std::io::{self, Write as _};
 
 /// The only sequences of tags that Unicode recommends.
 const FLAGS: [&str; 3] = [
@@ -42,6 +43,14 @@ pub fn printable_lines(text: &str) -> String {
         shown.push_str(&piece[content.len()..]);
     }
     shown
+}
+
+/// Prints an error of the command line, which may quote an argument. Help and version are such errors too.
+pub fn print_usage_error(error: &clap::Error) {
+    let text = error.render().to_string();
+    let shown = printable_lines(&text);
+    // Only clap can print the colours. A failure has no place to be reported.
+    let _ = if shown == text { error.print() } else { io::stderr().write_all(shown.as_bytes()) };
 }
 
 fn append(shown: &mut String, text: &str) {

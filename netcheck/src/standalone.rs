@@ -21,7 +21,7 @@ use self::check::{CODE_LIFETIME, Listener, Outcome};
 use self::code::{Code, CodeError};
 use self::ports::{BindError, Ports};
 use crate::diagnosis::Verdict;
-use crate::printable::printable_lines;
+use crate::printable::{print_usage_error, printable_lines};
 use crate::probe::{HOLD_MAX, Prober};
 use crate::report::{DetailedReport, Report};
 use crate::target::{CLUSTER_PORT, Target};
@@ -105,7 +105,15 @@ enum CliError {
 
 /// Parses the arguments of the process, runs the check and prints its report.
 pub fn main() -> ExitCode {
-    let exit_code = match run(&Cli::parse()) {
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => {
+            print_usage_error(&error);
+            return if error.use_stderr() { EXIT_USAGE.into() } else { ExitCode::SUCCESS };
+        }
+    };
+
+    let exit_code = match run(&cli) {
         Ok(verdict) => verdict.exit_code(),
         Err(error) => {
             tell(format_args!("error: {error}\n"));

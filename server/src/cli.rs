@@ -56,7 +56,7 @@ use std::sync::LazyLock;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
-use knot_netcheck::printable::printable_lines;
+use knot_netcheck::printable::{print_usage_error, printable_lines};
 use tracing::Level;
 
 use self::client::ClientArgs;
@@ -235,7 +235,7 @@ pub fn main() -> ExitCode {
         Err(error) => {
             // clap reports help and version as errors.
             let exit = if error.use_stderr() { Exit::Usage } else { Exit::Ok };
-            let _ = error.print();
+            print_usage_error(&error);
             return exit.into();
         }
     };

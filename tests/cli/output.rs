@@ -228,6 +228,8 @@ fn a_direction_override_is_escaped_in_errors_and_in_json() {
     let (output, _) = ask(&answer("500 Internal Server Error", "", body), &["doc", "get", "users/ann"]);
     assert!(err(&output).contains(r"a\u202eb"), "{:?}", err(&output));
 
+    steps::operate::Shell::new().expect("knot 'bad\u{202e}'", 2, r"'bad\u202e'");
+
     let found = answer("200 OK", "ETag: \"5f0c\"\r\n", "{\"name\":\"שלום \u{202e}b\"}");
     let (output, _) = ask(&found, &["doc", "get", "users/ann"]);
     assert_eq!(out(&output), "{\n  \"name\": \"שלום \\u202eb\"\n}\n");

@@ -45,7 +45,7 @@ pub(crate) fn remedy(path: &Path, kind: ErrorKind) -> Option<String> {
         ))
     } else if is_hidden && is_in(&path, &HOME_FOLDERS) {
         Some(format!(
-            "the unit's ProtectHome hides {shown}: move it, or set ProtectHome=read-only with `systemctl edit knot`"
+            "the unit's ProtectHome hides {shown}: move it, or set ProtectHome=read-only with `systemctl edit knot`, and add it to ReadWritePaths if the server writes there"
         ))
     } else if is_hidden && is_in(&path, &TEMPORARY_FOLDERS) {
         Some(format!("the unit's PrivateTmp hides {shown}: move it out of the temporary folder"))

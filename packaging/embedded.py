@@ -12,7 +12,10 @@ ELF = b"\x7fELF\x02\x01\x01"
 ELF_HEADER_BYTES = 64
 # The values of `e_machine`.
 ARCHITECTURES = {62: "x86_64", 183: "aarch64"}
+ET_DYN = 3
 PT_INTERP = 3
+# A 64-bit Mach-O file for arm64 begins with these bytes.
+MACH_O_ARM64 = bytes.fromhex("cffaedfe0c000001")
 # `GREETING` in server/spaces/relay/frame.rs.
 RELAY_GREETING = b"knot-relay\n"
 
@@ -54,7 +57,13 @@ class Program:
         if self.architecture() is None:
             return False
         start, size, count = self.field("Q", 0x20), self.field("H", 0x36), self.field("H", 0x38)
+        if start + size * count > len(self.content):
+            return False
         return all(self.field("I", start + size * index) != PT_INTERP for index in range(count))
+
+    def is_position_independent(self) -> bool:
+        """Whether Linux loads this program at a random address."""
+        return self.field("H", 0x10) == ET_DYN
 
     def relays(self) -> list["Program"]:
         found = []
@@ -83,8 +92,8 @@ class Program:
             return [rust]
         if b"GLIBC_TUNABLES" in own:
             return [rust, GLIBC, LIBGCC]
-        # GCC has compiled the musl that comes with Rust. zig compiles its own, and replaces some of its functions.
-        return [rust, MUSL, LIBUNWIND] if b"GCC: (" in own else [rust, MUSL, LIBUNWIND, ZIG]
+        # zig compiles its own musl with Clang, and replaces some of its functions. Rust's own has no trace of Clang.
+        return [rust, MUSL, LIBUNWIND, ZIG] if b"clang version" in own else [rust, MUSL, LIBUNWIND]
 
     def field(self, kind: str, offset: int) -> int:
         return int(struct.unpack_from(f"<{kind}", self.content, offset)[0])

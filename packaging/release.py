@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from embedded import ARCHITECTURES, MUSL, Program
+from embedded import ARCHITECTURES, MACH_O_ARM64, MUSL, Program
 
 REPO = Path(__file__).resolve().parent.parent
 TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR", REPO / "target")).resolve()
@@ -63,7 +63,7 @@ TARGETS = {target.name: target for target in [*LINUX, Target("macos", "arm64", "
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("step", nargs="?", choices=["build", "pack"], help="only this step")
+    parser.add_argument("step", nargs="?", choices=["build", "pack", "all"], default="all")
     parser.add_argument("targets", nargs="*", metavar="TARGET", help=f"of {', '.join(TARGETS)} (default: Linux)")
     parser.add_argument("--tag", help="the git tag, which must name the version in Cargo.toml")
     parser.add_argument("--profile", help="a cargo profile for all programs, such as dev for a quick trial")
@@ -72,7 +72,7 @@ def main() -> None:
     if unknown := [name for name in arguments.targets if name not in TARGETS]:
         parser.error(f"no target is called {unknown[0]}; there are: {', '.join(TARGETS)}")
     if arguments.tag not in (None, f"v{VERSION}"):
-        raise ReleaseError(f"the tag is {arguments.tag}, but Cargo.toml has the version {VERSION}")
+        raise ReleaseError(f"the tag is {arguments.tag}, but the version in Cargo.toml needs v{VERSION}")
     targets = [TARGETS[name] for name in dict.fromkeys(arguments.targets)]
 
     if arguments.step != "build":
@@ -98,9 +98,9 @@ def check_packing_tools() -> None:
 def build(target: Target, profile: str | None) -> None:
     if target.system == "macos" and sys.platform != "darwin":
         raise ReleaseError(f"{target.name} links Apple's frameworks, so build it on macOS")
-    cargo = ["cargo", "build"] if target.system == "macos" else ["cargo-zigbuild", "zigbuild"]
-    if not shutil.which(cargo[0]):
-        raise ReleaseError(f"{cargo[0]} is missing; run `pip install --requirement packaging/requirements.txt`")
+    cargo = "cargo" if target.system == "macos" else "cargo-zigbuild"
+    if not shutil.which(cargo):
+        raise ReleaseError(f"{cargo} is missing; run `pip install --requirement packaging/requirements.txt`")
 
     # Every server embeds the relays of both Linux targets.
     if shutil.which("rustup"):
@@ -109,7 +109,9 @@ def build(target: Target, profile: str | None) -> None:
     for program, crate in CRATES.items():
         chosen = profile or ("small" if program == "netcheck" else "dist")
         strip = f'--config=target.{target.triple}.rustflags=["-Cstrip=symbols"]'
-        run(*cargo, "--locked", f"--target={target.triple}", f"--profile={chosen}", strip, f"--package={crate}")
+        options = ["--locked", f"--target={target.triple}", f"--profile={chosen}", strip]
+        linking = ["--", "-Clink-arg=-pie"] if target.system == "linux" else []
+        run(cargo, "rustc", *options, f"--package={crate}", f"--bin={program}", *linking)
 
         folder = "debug" if chosen in ("dev", "test") else chosen
         target.binary(program).parent.mkdir(parents=True, exist_ok=True)
@@ -125,6 +127,10 @@ def check_binary(target: Target, program: str) -> None:
     binary = Program(path.read_bytes())
     if target.system == "linux" and not (binary.is_static() and binary.architecture() == target.machine):
         raise ReleaseError(f"{path} is not a static program for {target.machine}")
+    if target.system == "linux" and not binary.is_position_independent():
+        raise ReleaseError(f"{path} is not position-independent")
+    if target.system == "macos" and not binary.content.startswith(MACH_O_ARM64):
+        raise ReleaseError(f"{path} is not a program for macOS on arm64")
 
     # The build script leaves out a relay that it cannot compile, so that `cargo install` works with any toolchain.
     lacking = set(ARCHITECTURES.values()) - {relay.architecture() for relay in binary.relays()}

@@ -22,7 +22,7 @@ use knot_fetch::Transport;
 use knot_formats::timestamp::rfc3339;
 use knot_node::handle::{Handle, ServerEngine, Submission};
 use knot_node::net::BoxedFuture;
-use knot_node::tls::{Bundle, Certificate, Condition, Supplier};
+use knot_node::tls::{Bundle, Certificate, Condition, Problem, Supplier};
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -50,6 +50,7 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Authorities limit failed orders, so the pause doubles from the first of these to the second.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_mins(15);
+const AWAITED: &str = "the server is fetching the cluster's certificate from its peers";
 
 /// What to order, and where.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,6 +96,8 @@ struct Issued {
     certificate: Candidate,
     /// Whether it is from the configured authority. That of an earlier one serves until an order has succeeded.
     is_wanted: bool,
+    /// Whether it has all names that this server is configured with. While those change, its peers have others.
+    has_names: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -117,7 +120,7 @@ impl AcmeCertificate {
         settings: &AcmeSettings,
         transport: Transport,
     ) -> Self {
-        served.report(Supplier::Acme, condition(false));
+        served.report(Supplier::Acme, Condition { awaited: Some(AWAITED), problem: None });
         Self {
             handle,
             clock,
@@ -139,8 +142,8 @@ impl AcmeCertificate {
 
             // Readiness cannot wait for the first order, because a load balancer sends its challenge to a ready server.
             let has_looked = refreshed.is_ok() && completeness.has_met_cluster();
-            let has_certificate = self.known.lock().await.current.is_some();
-            self.served.report(Supplier::Acme, condition(has_certificate || has_looked));
+            let condition = self.known.lock().await.condition(has_looked, unix_seconds(&self.clock));
+            self.served.report(Supplier::Acme, condition);
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -161,7 +164,11 @@ impl AcmeCertificate {
         }
         if vault != known.vault {
             let certificates = vault.bundles(&self.handle).await?.into_iter().filter_map(Candidate::new);
-            let issued = |certificate: Candidate| Issued { is_wanted: vault.has_own(&certificate.bundle), certificate };
+            let issued = |certificate: Candidate| Issued {
+                is_wanted: vault.has_own(&certificate.bundle),
+                has_names: certificate.bundle.uncovered(&self.names).is_empty(),
+                certificate,
+            };
             known.stored = certificates.map(issued).collect();
             known.stored.sort_by(|one, other| one.rank().cmp(&other.rank()));
             // A certificate has one copy for each cluster key.
@@ -259,9 +266,9 @@ impl AcmeCertificate {
 
     /// Whether the certificate is from another authority, lacks a name, or has only a third of its lifetime left.
     fn is_due(&self, issued: &Issued) -> bool {
-        let Candidate { bundle, from_s, until_s } = &issued.certificate;
+        let Candidate { from_s, until_s, .. } = &issued.certificate;
         let left_s = until_s.saturating_sub(unix_seconds(&self.clock));
-        !issued.is_wanted || left_s <= until_s.saturating_sub(*from_s) / 3 || !bundle.uncovered(&self.names).is_empty()
+        !issued.is_wanted || left_s <= until_s.saturating_sub(*from_s) / 3 || !issued.has_names
     }
 
     fn describe(&self, current: &Issued) -> String {
@@ -302,11 +309,26 @@ impl Task for AcmeCertificate {
     }
 }
 
+impl KnownRecords {
+    /// A server is ready only once it has a current certificate, or `has_looked` for one at its peers.
+    fn condition(&self, has_looked: bool, now_s: u64) -> Condition {
+        let remedy = "clients refuse this server until an order succeeds: see the task acme in `knot cluster status`";
+        let message = match &self.current {
+            Some(current) if now_s <= current.certificate.until_s => return Condition::default(),
+            Some(current) => Some(format!("the certificate from ACME has ended at {}", current.expiry())),
+            None if self.vault.is_empty() => None,
+            None => Some("no cluster key opens the stored certificate from ACME".to_owned()),
+        };
+        let problem = message.map(|message| Problem { message, remedy });
+        Condition { awaited: if has_looked { None } else { Some(AWAITED) }, problem }
+    }
+}
+
 impl Issued {
-    /// Servers with the same authority rank the certificates alike, whatever their clocks.
-    fn rank(&self) -> (bool, u64, u64, &str) {
+    /// Servers with the same authority and names rank the certificates alike, whatever their clocks.
+    fn rank(&self) -> (bool, bool, u64, u64, &str) {
         let Candidate { bundle, from_s, until_s } = &self.certificate;
-        (self.is_wanted, *from_s, *until_s, &bundle.chain)
+        (self.has_names, self.is_wanted, *from_s, *until_s, &bundle.chain)
     }
 
     fn expiry(&self) -> String {
@@ -318,13 +340,6 @@ impl fmt::Debug for AcmeCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AcmeCertificate").field("names", &self.names).finish_non_exhaustive()
     }
-}
-
-/// A server is ready only once it has the cluster's certificate, or knows that there is none.
-fn condition(is_settled: bool) -> Condition {
-    let awaited =
-        if is_settled { None } else { Some("the server is fetching the cluster's certificate from its peers") };
-    Condition { awaited, problem: None }
 }
 
 fn challenges_id() -> DocumentId {

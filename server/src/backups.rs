@@ -26,12 +26,15 @@ use knot_node::handle::{ServerEngine, Stopped};
 use knot_node::net::BoxedFuture;
 use knot_node::os::sync_anywhere;
 use knot_node::{sandbox, storage, text};
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 pub(crate) use self::bucket::Bucket;
 pub(crate) use self::launcher::check_command;
 pub(crate) use self::name::BackupName;
-use self::offsite::Offsite;
+use self::offsite::{Offsite, Quality, Upload};
 use crate::config::BackupConfig;
 use crate::config::s3::S3Url;
 
@@ -48,8 +51,11 @@ const COMMAND_LIMIT_MIN: Duration = Duration::from_secs(600);
 
 /// Writes one backup per zone in each interval since the Unix epoch.
 pub(crate) struct ScheduledBackup {
-    pub(crate) config: BackupConfig,
-    pub(crate) accounts: Arc<Accounts>,
+    config: BackupConfig,
+    accounts: Arc<Accounts>,
+    is_standalone: bool,
+    /// The cluster's uploads to S3, as of the end of the last run.
+    uploads: watch::Sender<Vec<Upload>>,
 }
 
 /// The backup of the current interval.
@@ -57,6 +63,8 @@ struct CurrentBackup {
     file: PathBuf,
     /// What this run reports about it. `None` if an earlier run has written the file.
     summary: Option<String>,
+    /// Whether this run has written it, on a server that had the writes of all others.
+    is_confirmed: bool,
 }
 
 impl Task for ScheduledBackup {
@@ -72,20 +80,34 @@ impl Task for ScheduledBackup {
         CHECK_INTERVAL_MAX.min(self.config.interval / 4)
     }
 
-    fn destination(&self) -> Option<String> {
-        self.offsite().map(|offsite| offsite.folder.to_string())
+    fn is_offsite(&self) -> bool {
+        self.config.s3.is_some()
+    }
+
+    fn memory(&self) -> Value {
+        json!(*self.uploads.borrow())
     }
 
     fn run(&self, last: Option<Run>) -> BoxedFuture<'_, Result<Option<String>, String>> {
         Box::pin(async move {
-            let Some(CurrentBackup { file, summary }) = self.write_if_due(last.as_ref()).await? else {
+            let recorded = last.as_ref().and_then(|last| Vec::deserialize(&last.memory).ok());
+            self.uploads.send_replace(recorded.unwrap_or_default());
+
+            let series = self.series().await.map_err(|error| error.to_string())?;
+            let Some(CurrentBackup { file, summary, is_confirmed }) = self.write_if_due(&series, last.as_ref()).await?
+            else {
                 return Ok(None);
             };
 
             // A failure of one destination must not keep the backup from the other.
             let is_complete = !with_suffix(&file, INCOMPLETE).exists();
             let sent = self.send(&file, summary).await;
-            let uploaded = self.upload(&file, is_complete).await?;
+            let quality = match (is_complete, is_confirmed) {
+                (true, true) => Quality::Good,
+                (true, false) => Quality::Unconfirmed,
+                (false, _) => Quality::Incomplete,
+            };
+            let uploaded = self.upload(&series, &file, quality).await?;
             let summary = sent?;
             if !is_complete {
                 return Err(format!("{} lacks damaged documents, so older files are kept", file.display()));
@@ -102,36 +124,54 @@ impl Task for ScheduledBackup {
 }
 
 impl ScheduledBackup {
+    pub(crate) fn new(config: BackupConfig, accounts: Arc<Accounts>, is_standalone: bool) -> Self {
+        Self { config, accounts, is_standalone, uploads: watch::Sender::default() }
+    }
+
     fn explain(&self, error: io::Error) -> String {
         let dir = &self.config.dir;
         format!("cannot back up to {}: {}", dir.display(), sandbox::explain(dir, error))
     }
 
-    fn offsite(&self) -> Option<Offsite> {
-        let (folder, access) = self.config.s3.clone()?;
-        Some(Offsite { folder, access, keep: self.config.keep as usize })
+    async fn series(&self) -> Result<Series, Stopped> {
+        let now = self.accounts.now();
+        let interval_ms = i64::try_from(self.config.interval.as_millis()).unwrap_or(i64::MAX);
+        let so_far_ms = now - now.rem_euclid(interval_ms)..=now;
+
+        let config = self.config.clone();
+        let is_standalone = self.is_standalone;
+        self.accounts.handle().query(move |engine, _| Series::new(config, engine, so_far_ms, is_standalone)).await
+    }
+
+    fn offsite(&self, series: &Series) -> Option<Offsite> {
+        let place = self.config.s3.clone()?;
+        Some(Offsite::new(place, self.config.keep as usize, &series.offsite_start(), &self.uploads.borrow()))
     }
 
     /// Copies the file to S3, if that is configured. Returns the folder there.
-    async fn upload(&self, file: &Path, is_complete: bool) -> Result<Option<S3Url>, String> {
-        let Some(offsite) = self.offsite() else { return Ok(None) };
+    async fn upload(&self, series: &Series, file: &Path, quality: Quality) -> Result<Option<S3Url>, String> {
+        let Some(mut offsite) = self.offsite(series) else { return Ok(None) };
+        let name = series.offsite_name(BackupName::from_path(file).expect("its series has named it"));
         let file = file.to_owned();
-        let adding = spawn_blocking(move || offsite.add(&file, is_complete).map(|()| Some(offsite.folder)));
-        adding.await.map_err(|error| error.to_string())?
+        let adding = spawn_blocking(move || (offsite.add(&file, &name, quality), offsite));
+
+        let (added, offsite) = adding.await.map_err(|error| error.to_string())?;
+        self.uploads.send_replace(offsite.uploads);
+        added.map(|()| Some(offsite.folder))
     }
 
     /// Fails if this cluster is empty, and the folder in S3 has backups of its series from before.
     ///
-    /// A cluster that is set up again with its name and key has the same id. It must not displace its own backups.
+    /// A cluster that is set up again with its name and key has the same id. Its backup must not become the newest.
     async fn protect_earlier_backups(&self, series: &Series) -> Result<(), String> {
-        let Some(offsite) = self.offsite() else { return Ok(()) };
-        if !self.is_empty().await.map_err(|error| error.to_string())? {
+        let Some(offsite) = self.offsite(series) else { return Ok(()) };
+        if !offsite.uploads.is_empty() || !self.is_empty().await.map_err(|error| error.to_string())? {
             return Ok(());
         }
 
         let folder = offsite.folder.clone();
         let series = series.clone();
-        let has_others = spawn_blocking(move || offsite.has_others(&series.current_name()));
+        let has_others = spawn_blocking(move || offsite.has_others(&series.offsite_name(series.current_name())));
         if has_others.await.map_err(|error| error.to_string())?? {
             return Err(format!(
                 "this cluster is empty, but {folder} has backups of an earlier one with its name and key: restore one, or use another folder"
@@ -167,45 +207,31 @@ impl ScheduledBackup {
     }
 
     /// Makes sure that this interval has a file. Returns `None` if a run in this interval has succeeded already.
-    async fn write_if_due(&self, last: Option<&Run>) -> Result<Option<CurrentBackup>, String> {
-        let now = self.accounts.now();
+    async fn write_if_due(&self, series: &Series, last: Option<&Run>) -> Result<Option<CurrentBackup>, String> {
         let interval_ms = i64::try_from(self.config.interval.as_millis()).unwrap_or(i64::MAX);
-        let interval_start_ms = now - now.rem_euclid(interval_ms);
-        let this_interval = interval_start_ms..interval_start_ms.saturating_add(interval_ms);
-        if last.is_some_and(|last| !last.failed && this_interval.contains(&last.at) && self.has_uploaded(last)) {
+        let start_ms = *series.interval_ms.start();
+        let this_interval = start_ms..start_ms.saturating_add(interval_ms);
+        let has_succeeded = last.is_some_and(|last| !last.failed && this_interval.contains(&last.at));
+        // A new folder in S3 gets a backup at once.
+        if has_succeeded && self.offsite(series).is_none_or(|offsite| offsite.has_upload_since(&series.offsite_start()))
+        {
             return Ok(None);
         }
 
-        let (backup, series) = self.begin(interval_start_ms..=now).await.map_err(|error| self.explain(error))?;
-        if last.and_then(Run::last_success).is_none() {
-            self.protect_earlier_backups(&series).await?;
-        }
+        let backup = self.begin().await.map_err(|error| self.explain(error))?;
+        self.protect_earlier_backups(series).await?;
 
-        let is_unconfirmed = backup.manifest().is_unconfirmed;
+        let series = series.clone();
         let added = spawn_blocking(move || series.add(backup)).await.map_err(io::Error::from).flatten();
-        let mut current = added.map_err(|error| self.explain(error))?;
-        if is_unconfirmed && let Some(summary) = &mut current.summary {
-            summary.push_str("; this server could not tell whether it had the writes of all others");
-        }
-        Ok(Some(current))
+        added.map(Some).map_err(|error| self.explain(error))
     }
 
-    /// Whether a successful run has reached the folder in S3, if there is one. A new folder gets a backup at once.
-    fn has_uploaded(&self, run: &Run) -> bool {
-        self.config.s3.is_none() || run.destination == self.destination()
-    }
-
-    async fn begin(&self, interval_ms: RangeInclusive<i64>) -> io::Result<(Backup, Series)> {
+    async fn begin(&self) -> io::Result<Backup> {
         // A server that has not synced may lack documents, and its file would count as this interval's backup.
-        let Some(backup) = Backup::begin_unless_partial(&self.accounts).await.map_err(io::Error::other)? else {
-            return Err(io::Error::other(
-                "this server has not synced with the other servers of its cluster and its zone yet",
-            ));
-        };
-
-        let config = self.config.clone();
-        let series = self.accounts.handle().query(|engine, _| Series::new(config, engine, interval_ms)).await;
-        Ok((backup, series.map_err(io::Error::other)?))
+        let backup = Backup::begin_unless_partial(&self.accounts).await.map_err(io::Error::other)?;
+        backup.ok_or_else(|| {
+            io::Error::other("this server has not synced with the other servers of its cluster and its zone yet")
+        })
     }
 }
 
@@ -214,6 +240,8 @@ impl ScheduledBackup {
 struct Series {
     config: BackupConfig,
     cluster: String,
+    /// Takes the place of `cluster` in S3. All standalone servers have the same cluster id, so they use their own ids.
+    offsite_id: String,
     zone: String,
     /// The server has a damage report, so another attempt would be incomplete too.
     has_damage: bool,
@@ -222,10 +250,11 @@ struct Series {
 }
 
 impl Series {
-    fn new(config: BackupConfig, engine: &ServerEngine, interval_ms: RangeInclusive<i64>) -> Self {
+    fn new(config: BackupConfig, engine: &ServerEngine, interval_ms: RangeInclusive<i64>, is_standalone: bool) -> Self {
         let cluster = engine.cluster().to_string();
+        let offsite_id = if is_standalone { engine.me().record.node.to_string() } else { cluster.clone() };
         let zone = engine.me().record.zone.clone();
-        Self { config, cluster, zone, has_damage: !engine.damaged(0, 1).is_empty(), interval_ms }
+        Self { config, cluster, offsite_id, zone, has_damage: !engine.damaged(0, 1).is_empty(), interval_ms }
     }
 
     /// Writes the file of the current interval, unless it exists, and deletes the files beyond `keep`.
@@ -241,13 +270,14 @@ impl Series {
         if let Some(file) = &existing
             && !self.is_worth_replacing(file)
         {
-            return Ok(CurrentBackup { file: file.clone(), summary: None });
+            return Ok(CurrentBackup { file: file.clone(), summary: None, is_confirmed: false });
         }
 
         for partial in self.list(PARTIAL)? {
             remove_leftover(&partial)?;
         }
         let passphrase = passphrase_file.as_deref().map(read_passphrase).transpose()?;
+        let is_confirmed = !backup.manifest().is_unconfirmed;
         let mut output = PartialFile::create(&path)?;
         let contents = backup.write(&mut output.file, encryption(passphrase)?).map_err(io::Error::other)?;
         let is_complete = contents.damaged == 0;
@@ -285,8 +315,20 @@ impl Series {
             }
         }
 
-        let summary = format!("wrote {} documents to {}", contents.documents, path.display());
-        Ok(CurrentBackup { file: path, summary: Some(summary) })
+        let mut summary = format!("wrote {} documents to {}", contents.documents, path.display());
+        if !is_confirmed {
+            summary.push_str("; this server could not tell whether it had the writes of all others");
+        }
+        Ok(CurrentBackup { file: path, summary: Some(summary), is_confirmed })
+    }
+
+    fn offsite_name(&self, local: BackupName) -> BackupName {
+        local.with_cluster(&self.offsite_id)
+    }
+
+    /// The earliest name in S3 that a backup of the current interval can have.
+    fn offsite_start(&self) -> BackupName {
+        BackupName::new(&self.offsite_id, &self.zone, *self.interval_ms.start())
     }
 
     /// The name of the current interval's file, which need not exist yet.

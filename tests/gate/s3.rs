@@ -121,18 +121,41 @@ fn scheduled_backups_are_uploaded_pruned_and_restored() {
     });
     server.stop();
 
-    let saved = scheduled(&server);
-    let reinstalled = Server::start(garage.setup("au", schedule));
-    wait_for("an empty cluster refuses to go on", TIMEOUT, || has_failed_task(&reinstalled).then_some(()));
-    assert_eq!(scheduled(&server), saved);
-    drop(reinstalled);
-
     let mut new = Server::prepare(garage.setup("au", "[server.backup.s3]"));
     cli.fails(&new, "backup restore s3://backups/knot/ --new-cluster", 2, "several clusters or zones");
     cli.fails(&new, "backup restore s3://backups/knot --new-cluster", 1, "end with /");
     cli.ok(&new, "backup restore s3://backups/knot/ --from-zone au --new-cluster");
     new.restart();
     assert_eq!(new.client().get("/api/documents/users/ann").expect(200).json(), json!({"city": "Hobart"}));
+}
+
+#[test]
+fn new_data_never_displaces_the_backups_of_other_data() {
+    let Some(garage) = Garage::start() else { return };
+    let schedule = "[server.backup]\ninterval = '1s'\nkeep = 1\n[server.backup.s3]\nurl = 's3://backups/knot'";
+    let standalone = || garage.setup("au", schedule);
+    let clustered = || Setup { extra: standalone().extra, ..Setup::cluster(&["au"]).remove(0) };
+
+    // The two standalone servers have one cluster id, and so have the two clusters.
+    let mut saved = Vec::new();
+    for (setup, is_reinstalled) in
+        [(standalone(), false), (standalone(), false), (clustered(), false), (clustered(), true)]
+    {
+        let mut server = Server::start(setup);
+        if is_reinstalled {
+            wait_for("an empty cluster refuses to go on", TIMEOUT, || has_failed_task(&server).then_some(()));
+            assert_eq!(listed(&server), saved);
+        }
+
+        server.client().put("/api/documents/users/ann", &json!({})).expect(201);
+        let own = wait_for("a backup", TIMEOUT, || listed(&server).into_iter().find(|url| !saved.contains(url)));
+        wait_for("it is pruned", TIMEOUT, || (!listed(&server).contains(&own)).then_some(()));
+        server.stop();
+
+        let now = listed(&server);
+        assert!(saved.iter().all(|url| now.contains(url)), "{saved:?} {now:?}");
+        saved = now;
+    }
 }
 
 #[test]

@@ -36,6 +36,14 @@ impl BackupName {
         Some(Self { cluster: cluster.to_owned(), zone: zone.to_owned(), time: time.to_owned() })
     }
 
+    pub(super) fn with_cluster(self, cluster: &str) -> Self {
+        Self { cluster: format!("{cluster:.CLUSTER_DIGITS$}"), ..self }
+    }
+
+    pub(crate) fn is_after(&self, at_ms: i64) -> bool {
+        *self > Self::new(&self.cluster, &self.zone, at_ms)
+    }
+
     pub(super) fn from_path(file: &Path) -> Option<Self> {
         Self::parse(file.file_name()?.to_str()?)
     }

@@ -1,70 +1,152 @@
 //! The series of scheduled backups in a folder of S3.
+//!
+//! A name does not tell who has written an object: a cluster that is set up again has its earlier id. So the cluster
+//! records its uploads, and deletes only those. If it loses an entry, through a crash or a partition, that object stays.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use super::bucket::{Bucket, Listed};
+use serde::{Deserialize, Serialize};
+
+use super::bucket::Bucket;
 use super::{BackupName, INCOMPLETE};
 use crate::config::s3::{S3Access, S3Url};
 
+/// Beyond this many uploads, the oldest is forgotten. Only incomplete backups can add up to that.
+const UPLOADS_MAX: usize = 1_000;
+
+/// The backups of one series that this cluster has uploaded to one folder.
 pub(super) struct Offsite {
     pub(super) folder: S3Url,
-    pub(super) access: S3Access,
+    access: S3Access,
     /// At least 1.
-    pub(super) keep: usize,
+    keep: usize,
+    /// In the order of the uploads, which a wrong clock does not affect.
+    pub(super) uploads: Vec<Upload>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Upload {
+    url: String,
+    quality: Quality,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Quality {
+    Good,
+    /// Its server could not tell whether it had the writes of all others.
+    Unconfirmed,
+    /// It lacks damaged documents.
+    Incomplete,
 }
 
 impl Offsite {
+    /// Takes those of the `recorded` uploads that are in this folder and of this series. A restored cluster has a new
+    /// series, and must leave the backups of the old one.
+    pub(super) fn new(place: (S3Url, S3Access), keep: usize, series: &BackupName, recorded: &[Upload]) -> Self {
+        let (folder, access) = place;
+        let is_own = |upload: &&Upload| {
+            let name = upload.object_name();
+            upload.url == folder.join(name).to_string()
+                && parse_name(name).is_some_and(|name| name.has_series_of(series))
+        };
+        let uploads = recorded.iter().filter(is_own).cloned().collect();
+        Self { folder, access, keep, uploads }
+    }
+
+    /// Whether the last upload is a complete backup whose name is `start` or later.
+    pub(super) fn has_upload_since(&self, start: &BackupName) -> bool {
+        self.uploads.last().and_then(|last| BackupName::parse(last.object_name())).is_some_and(|name| name >= *start)
+    }
+
     /// Whether the folder has a backup of the series of `own`, other than `own`.
     pub(super) fn has_others(&self, own: &BackupName) -> Result<bool, String> {
         let folder = &self.folder;
         let listed = Bucket::open(folder, &self.access).and_then(|bucket| bucket.list(folder));
         let listed = listed.map_err(|error| format!("cannot list {folder}: {error}"))?;
-        Ok(listed.iter().filter_map(parse_name).any(|name| name.has_series_of(own) && name != *own))
+        let mut names = listed.iter().filter_map(|object| parse_name(&object.name));
+        Ok(names.any(|name| name.has_series_of(own) && name != *own))
     }
 
-    /// Uploads the file unless the folder has it, and then deletes the backups of its series beyond `keep`.
-    pub(super) fn add(&self, file: &Path, is_complete: bool) -> Result<(), String> {
-        let folder = &self.folder;
+    /// Uploads the file unless that has been done, and then deletes the uploads that it supersedes.
+    pub(super) fn add(&mut self, file: &Path, name: &BackupName, quality: Quality) -> Result<(), String> {
+        let folder = self.folder.clone();
         let cannot_upload = |error: io::Error| format!("cannot upload {} to {folder}: {error}", file.display());
-        let new = BackupName::from_path(file).expect("its series has named it");
         // With the suffix, a restore of the newest backup does not choose it.
-        let name = if is_complete { new.to_string() } else { format!("{new}{INCOMPLETE}") };
+        let name = if quality == Quality::Incomplete { format!("{name}{INCOMPLETE}") } else { name.to_string() };
+        let url = folder.join(&name);
 
-        let bucket = Bucket::open(folder, &self.access).map_err(cannot_upload)?;
-        let listed = bucket.list(folder).map_err(cannot_upload)?;
-        let earlier: Vec<&Listed> =
-            listed.iter().filter(|object| object.name != name && is_in_series(object, &new)).collect();
-
-        let bytes = file.metadata().map_err(cannot_upload)?.len();
-        if !listed.iter().any(|object| object.name == name && object.bytes == bytes) {
-            copy(file, &bucket, &folder.join(&name)).map_err(cannot_upload)?;
+        let bucket = Bucket::open(&folder, &self.access).map_err(cannot_upload)?;
+        if self.uploads.iter().all(|upload| upload.object_name() != name) {
+            copy(file, &bucket, &url).map_err(cannot_upload)?;
+            self.uploads.push(Upload { url: url.to_string(), quality });
+            self.uploads.drain(..self.uploads.len().saturating_sub(UPLOADS_MAX.max(2 * self.keep + 1)));
         }
 
-        // After an incomplete backup, older ones may hold the only copies of the damaged documents.
-        if !is_complete {
-            return Ok(());
-        }
-        // The new backup counts as one of those to keep, even if a wrong clock has made it look old.
-        for expired in earlier.iter().rev().skip(self.keep - 1) {
-            let url = folder.join(&expired.name);
+        while let Some(position) = first_superseded(&self.uploads, self.keep) {
+            let url = folder.join(self.uploads[position].object_name());
             bucket.delete(&url).map_err(|error| format!("uploaded {name}, but cannot delete {url}: {error}"))?;
+            self.uploads.remove(position);
         }
         Ok(())
     }
 }
 
-fn is_in_series(object: &Listed, series: &BackupName) -> bool {
-    parse_name(object).is_some_and(|name| name.has_series_of(series))
+impl Upload {
+    fn object_name(&self) -> &str {
+        self.url.rsplit('/').next().unwrap_or_default()
+    }
 }
 
-fn parse_name(object: &Listed) -> Option<BackupName> {
-    BackupName::parse(object.name.strip_suffix(INCOMPLETE).unwrap_or(&object.name))
+/// Finds an upload that `keep` later ones make needless.
+fn first_superseded(uploads: &[Upload], keep: usize) -> Option<usize> {
+    (0..uploads.len()).find(|position| {
+        let later = uploads[position + 1..].iter().filter(|later| match later.quality {
+            Quality::Good => true,
+            // It may be from a server that is partitioned from most writes.
+            Quality::Unconfirmed => uploads[*position].quality == Quality::Unconfirmed,
+            // Older backups may hold the only copies of the damaged documents.
+            Quality::Incomplete => false,
+        });
+        later.count() >= keep
+    })
+}
+
+fn parse_name(object: &str) -> Option<BackupName> {
+    BackupName::parse(object.strip_suffix(INCOMPLETE).unwrap_or(object))
 }
 
 fn copy(file: &Path, bucket: &Bucket, url: &S3Url) -> io::Result<()> {
     let mut upload = bucket.upload(url)?;
     io::copy(&mut File::open(file)?, &mut upload)?;
     upload.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_good_backup_supersedes_a_good_one() {
+        let kept = |series: &str| {
+            let quality = |letter| match letter {
+                'g' => Quality::Good,
+                'u' => Quality::Unconfirmed,
+                _ => Quality::Incomplete,
+            };
+            let mut uploads: Vec<Upload> =
+                series.chars().map(|letter| Upload { url: letter.to_string(), quality: quality(letter) }).collect();
+            while let Some(position) = first_superseded(&uploads, 2) {
+                uploads.remove(position);
+            }
+            uploads.into_iter().map(|upload| upload.url).collect::<String>()
+        };
+
+        for (before, after) in [("ggg", "gg"), ("gguuu", "gguu"), ("ggiii", "ggiii"), ("ggiig", "giig"), ("uigg", "gg")]
+        {
+            assert_eq!(kept(before), after, "{before}");
+        }
+    }
 }

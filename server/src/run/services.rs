@@ -177,7 +177,7 @@ pub(super) fn start_leaf_role(
 pub(super) fn coordinated(settings: &Settings, accounts: &Arc<Accounts>) -> Vec<Arc<dyn Task>> {
     let mut tasks: Vec<Arc<dyn Task>> = Vec::new();
     if let Some(config) = settings.config.backup.clone() {
-        tasks.push(Arc::new(ScheduledBackup { config, accounts: accounts.clone() }));
+        tasks.push(Arc::new(ScheduledBackup::new(config, accounts.clone(), settings.config.cluster.is_none())));
     }
     tasks
 }

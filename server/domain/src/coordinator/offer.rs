@@ -25,6 +25,8 @@ pub(crate) struct Offer {
     pub(super) tasks: Vec<String>,
     /// The tasks that the server runs even if it is not `allowed` to, while no other server can.
     pub(super) essential: Vec<String>,
+    /// The tasks whose results the server sends off its machine.
+    pub(super) offsite: Vec<String>,
 }
 
 /// Holds this server's offer, and reads those of its peers.
@@ -40,6 +42,7 @@ pub(super) struct OwnOffer {
     pub(super) allowed: bool,
     pub(super) tasks: Vec<String>,
     pub(super) essential: Vec<String>,
+    pub(super) offsite: Vec<String>,
 }
 
 impl Offers {
@@ -53,9 +56,9 @@ impl Offers {
     }
 
     pub(crate) async fn own(&self) -> Result<Option<Offer>, Stopped> {
-        let Some(OwnOffer { allowed, tasks, essential }) = self.own.get().cloned() else { return Ok(None) };
+        let Some(OwnOffer { allowed, tasks, essential, offsite }) = self.own.get().cloned() else { return Ok(None) };
         let boot = self.store.handle().own_record().await?.boot.to_string();
-        Ok(Some(Offer { boot, allowed, tasks, essential }))
+        Ok(Some(Offer { boot, allowed, tasks, essential, offsite }))
     }
 
     /// The offer that the member has published in its current run.
@@ -88,7 +91,7 @@ mod tests {
         let (store, offers) = (fixture.store(), Offers::new(fixture.records()));
         let me = store.handle().query(|engine, _| engine.me().record.clone()).await.unwrap();
         assert!(offers.own().await.unwrap().is_none());
-        offers.set_own(OwnOffer { allowed: true, tasks: vec!["backup/gb".to_owned()], essential: Vec::new() });
+        offers.set_own(OwnOffer { allowed: true, tasks: vec!["backup/gb".to_owned()], ..OwnOffer::default() });
         store.merge(SERVERS, &me.node.to_string(), json!({FIELD: offers.own().await.unwrap()})).await.unwrap();
         assert_eq!(offers.published_by(&me).await.unwrap().unwrap().tasks, ["backup/gb"]);
         store.merge(SERVERS, &me.node.to_string(), json!({FIELD: {"boot": "earlier"}})).await.unwrap();

@@ -27,10 +27,9 @@ pub struct Run {
     /// If this run has failed: the start of the last one that has not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub succeeded_at: Option<i64>,
-    /// The task's [destination](super::Task::destination) at that time.
-    // The record is written as a merge patch, so `None` must appear in it to remove an earlier value.
+    /// The task's [memory](super::Task::memory) after that run.
     #[doc(hidden)]
-    pub destination: Option<String>,
+    pub memory: serde_json::Value,
 }
 
 impl Run {

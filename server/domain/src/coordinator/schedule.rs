@@ -1,8 +1,9 @@
 //! Runs each task while this server is its coordinator.
 //!
 //! Each server publishes an *offer*, which names the tasks in its configuration. A task's coordinator is the live
-//! server with the lowest id that offers it and is allowed to coordinate. If there is none and the task is
-//! [essential](Task::is_essential), the coordinator is the live server with the lowest id that offers it.
+//! server with the lowest id that offers it and is allowed to coordinate; those that send its result off the machine
+//! come first. If there is none and the task is [essential](Task::is_essential), the coordinator
+//! is the live server with the lowest id that offers it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::offer::{Offers, OwnOffer, live_members};
+use super::offer::{Offer, Offers, OwnOffer, live_members};
 use super::run::{Run, TASKS};
 use crate::accounts::AccountError;
 use crate::clock::Clock;
@@ -56,10 +57,16 @@ pub trait Task: Send + Sync {
         self.interval().min(RETRY_INTERVAL_MAX)
     }
 
-    /// Where the task sends its result, if a result that went elsewhere must be sent again. Each [`Run`] records it.
+    /// Whether this server sends the task's result off the machine. It then takes precedence over servers that do not.
     #[doc(hidden)]
-    fn destination(&self) -> Option<String> {
-        None
+    fn is_offsite(&self) -> bool {
+        false
+    }
+
+    /// What the next run must know, on whichever server. It is recorded with each [`Run`], and is not a JSON object.
+    #[doc(hidden)]
+    fn memory(&self) -> serde_json::Value {
+        serde_json::Value::Null
     }
 
     /// Returns the outcome to record, or `None` if nothing was due.
@@ -81,6 +88,9 @@ pub(crate) fn offer_and_run(
         offer.tasks.push(key.clone());
         if task.is_essential() {
             offer.essential.push(key.clone());
+        }
+        if task.is_offsite() {
+            offer.offsite.push(key.clone());
         }
 
         if is_allowed || task.is_essential() {
@@ -181,7 +191,7 @@ impl Schedule {
         }
 
         let succeeded_at = if failed { last_success } else { None };
-        let run = Run { at, server, failed, outcome, succeeded_at, destination: self.task.destination() };
+        let run = Run { at, server, failed, outcome, succeeded_at, memory: self.task.memory() };
         self.store.merge(TASKS, &self.key, json!(run)).await?;
         Ok(if failed { self.task.retry_interval() } else { interval })
     }
@@ -196,27 +206,34 @@ impl Schedule {
 
         let undecided_since = self.undecided_since.take().unwrap_or_else(Instant::now);
         for member in members.iter().filter(|member| member.node != me.node) {
-            let has_lower_id = member.node < me.node;
-            if self.is_allowed && !has_lower_id {
-                break;
-            }
             if self.task.is_zonal() && member.zone != me.zone {
                 continue;
             }
 
+            let has_lower_id = member.node < me.node;
             match self.offers.published_by(member).await? {
-                Some(offer) if offer.allowed && offer.tasks.contains(&self.key) => return Ok(None),
-                Some(offer) if !self.is_allowed && has_lower_id && offer.essential.contains(&self.key) => {
-                    return Ok(None);
-                }
-                Some(_) => {}
+                Some(offer) if self.yields_to(&offer, has_lower_id) => return Ok(None),
                 // Otherwise all servers that start together would run the task.
-                None => self.undecided_since = Some(undecided_since),
+                None if has_lower_id || !self.is_allowed => self.undecided_since = Some(undecided_since),
+                Some(_) | None => {}
             }
         }
 
         let is_undecided = self.undecided_since.is_some_and(|since| since.elapsed() < OFFER_TIMEOUT);
         Ok(if is_undecided { None } else { Some(me.name.clone()) })
+    }
+
+    /// Whether the member that has made this offer takes precedence over this server.
+    fn yields_to(&self, offer: &Offer, has_lower_id: bool) -> bool {
+        if !offer.allowed || !offer.tasks.contains(&self.key) {
+            return !self.is_allowed && has_lower_id && offer.essential.contains(&self.key);
+        }
+        if !self.is_allowed {
+            return true;
+        }
+
+        let is_offsite = offer.offsite.contains(&self.key);
+        if is_offsite == self.task.is_offsite() { has_lower_id } else { is_offsite }
     }
 }
 

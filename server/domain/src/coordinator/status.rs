@@ -81,16 +81,27 @@ pub(crate) async fn coordination(store: &RecordStore, offers: &Offers) -> Result
     let mut zones: BTreeSet<String> = BTreeSet::new();
     let mut undecided_zones = BTreeSet::new();
     let mut substitutes = Vec::new();
+    let mut preferred = BTreeMap::new();
     for member in members {
         let offer = if member.node == me { offers.own().await? } else { offers.published_by(&member).await? };
         zones.insert(member.zone.clone());
         if let Some(offer) = offer {
             substitutes.extend(offer.essential.iter().map(|key| (key.clone(), member.name.clone())));
+            if offer.allowed {
+                for key in &offer.offsite {
+                    preferred.entry(key.clone()).or_insert_with(|| member.name.clone());
+                }
+            }
             status.add_offer(&member.name, offer);
         } else {
             // The server has just started, and its offer may still name a backup.
             undecided_zones.insert(member.zone.clone());
         }
+    }
+
+    // The first server that sends a task's result off its machine takes precedence.
+    for (key, server) in preferred {
+        status.tasks.entry(key).or_default().server = Some(server);
     }
 
     // If no server may coordinate an essential task, the one with the lowest id runs it anyway.

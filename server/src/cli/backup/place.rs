@@ -13,6 +13,9 @@ use crate::cli::output::{print, print_table, printable, table};
 use crate::config::Settings;
 use crate::config::s3::S3Url;
 
+/// A backup that is dated later than this from now would hide newer ones.
+const CLOCK_ERROR_MS: i64 = 3_600_000;
+
 #[derive(Debug)]
 pub(super) enum Place {
     /// A file, or `-`.
@@ -126,6 +129,9 @@ fn newest(bucket: &Bucket, folder: &S3Url, zone: Option<&str>) -> Result<S3Url, 
 
     let urls: Vec<S3Url> = names.iter().map(|name| folder.join(&name.to_string())).collect();
     match &urls[..] {
+        [url] if names[0].is_after(jiff::Timestamp::now().as_millisecond() + CLOCK_ERROR_MS) => {
+            Err(CliError::Usage(printable(&format!("{url} is dated in the future, so name the backup to read"))))
+        }
         [url] => Ok(url.clone()),
         [] => {
             let of_zone = zone.map(|zone| format!(" of zone {zone}")).unwrap_or_default();
@@ -133,8 +139,9 @@ fn newest(bucket: &Bucket, folder: &S3Url, zone: Option<&str>) -> Result<S3Url, 
         }
         urls => {
             let newest: Vec<String> = urls.iter().map(ToString::to_string).collect();
+            let remedy = if zone.is_none() { "pass --from-zone, or name one" } else { "name one" };
             Err(CliError::Usage(printable(&format!(
-                "{folder} has backups of several clusters or zones; pass --from-zone, or name one: {}",
+                "{folder} has backups of several clusters or zones; {remedy}: {}",
                 newest.join(", ")
             ))))
         }

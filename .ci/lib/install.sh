@@ -157,16 +157,16 @@ install_python() { # folder requirements
   echo "installing $2 into $1, once"
   rm -rf "$1"
   python3 -m venv "$1"
-  "$1/bin/pip" install --quiet --disable-pip-version-check --requirement "$2"
-  cp "$2" "$1/installed.txt"
+  "$1/bin/pip" install --quiet --disable-pip-version-check --requirement "$2" &&
+    cp "$2" "$1/installed.txt"
 }
 
 install_npm() { # folder source
   cmp -s "$2/package-lock.json" "$1/installed.json" && return
   echo "installing $2/package.json into $1, once"
   cp "$2"/package{,-lock}.json "$1"
-  npm ci --prefix "$1" --silent --no-audit --no-fund --ignore-scripts
-  cp "$2/package-lock.json" "$1/installed.json"
+  npm ci --prefix "$1" --silent --no-audit --no-fund --ignore-scripts &&
+    cp "$2/package-lock.json" "$1/installed.json"
 }
 
 has_python() {

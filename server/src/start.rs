@@ -35,7 +35,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 pub(crate) use self::certificate::{covers, uncovered_name};
-use self::certificate::{set_up_tls, warn_on_name_mismatch, watch_certificate};
+use self::certificate::{public_names, set_up_tls, warn_on_name_mismatch, watch_certificate};
 use self::record::ServerFile;
 use self::reload::Reloader;
 #[expect(deprecated, reason = "keeps a released name at its path")]
@@ -310,9 +310,10 @@ async fn run_until_stopped(
     let (ready, running) = oneshot::channel();
     let certificate = platform.tls.as_ref().map(|tls| tls.certificate.clone());
     let mut tasks = JoinSet::new();
+    let names = public_names(&reloader.current);
     tasks.spawn(once_serving(running, server_file, reloader, platform.storage.clone(), certificate.clone()));
     if let Some(certificate) = certificate {
-        tasks.spawn(watch_certificate(certificate));
+        tasks.spawn(watch_certificate(certificate, names));
     }
 
     tokio::select! {

@@ -95,6 +95,9 @@ fn servers_with_certificates_of_an_authority_are_trusted_by_it() {
         servers[0].log().contains("cannot reload the certificate").then_some(())
     });
     json_output(&knot(&["ping", "--json", "--config", text(&config)], Some(&ca)));
+
+    authority.sign("all", "127.0.0.1", |params| params.not_before = SystemTime::now().add(DAYS).into());
+    wait_for("an early one is named", RENEWAL_TIMEOUT, || servers[0].log().contains("is not valid yet").then_some(()));
 }
 
 /// The smallest set-ups for `wss://` peers and for a leaf, without any file of certificates.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use knot_node::tls::{self, Certificate, Identity, ServerTls, TlsError, WARNED_BEFORE};
+use knot_node::tls::{self, Certificate, Condition, Identity, Problem, ServerTls, Supplier, TlsError, WARNED_BEFORE};
 use rustls::client::verify_server_name;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -14,6 +14,8 @@ use crate::config::{self, Config, Settings};
 
 const CERTIFICATE_POLL: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+/// A new certificate may seem to start this much later than now, if its issuer's clock is ahead.
+const CLOCK_ERROR_S: u64 = 60;
 
 /// Warns if clients would reject the certificate. A self-signed one covers the address of the first start, which
 /// changes in containers.
@@ -57,8 +59,18 @@ pub(super) fn vouch(certificate: &Certificate, config: &Config) {
     }
 }
 
-/// Reloads changed files and warns daily before expiry.
-pub(super) async fn watch_certificate(certificate: Arc<Certificate>) {
+/// The configured names under which clients reach this server.
+pub(super) fn public_names(settings: &Settings) -> Vec<String> {
+    let mut names = settings.certificate_names.clone();
+    names.extend(settings.config.url.as_deref().and_then(url_host));
+    names
+}
+
+/// Reloads changed files, reports a renewed certificate that clients would refuse, and warns daily before expiry.
+pub(super) async fn watch_certificate(certificate: Arc<Certificate>, mut names: Vec<String>) {
+    // The start warns of the other names. A proxy or ACME may have the certificate for them.
+    names.retain(|name| covers_name(&certificate, name) == Some(true));
+
     let mut ticks = tokio::time::interval(CERTIFICATE_POLL);
     let mut warned: Option<tokio::time::Instant> = None;
     loop {
@@ -73,12 +85,31 @@ pub(super) async fn watch_certificate(certificate: Arc<Certificate>) {
         }
 
         let now_s = u64::try_from(wall().0 / 1_000).unwrap_or_default();
+        let problem = tokio::task::block_in_place(|| find_problem(&certificate, &names, now_s));
+        if certificate.report(Supplier::Renewal, Condition { awaited: None, problem: problem.clone() })
+            && let Some(Problem { message, .. }) = problem
+        {
+            tracing::warn!(target: LOG_TARGET, "{message}");
+        }
+
         let Some(left) = certificate.identity().left(now_s).filter(|left| *left < WARNED_BEFORE) else { continue };
         if warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
             warned = Some(tokio::time::Instant::now());
             warn_of_expiry(&certificate, left);
         }
     }
+}
+
+fn find_problem(certificate: &Certificate, names: &[String], now_s: u64) -> Option<Problem> {
+    let reason = match uncovered_name(certificate, names) {
+        Some(name) => format!("no longer covers {name}"),
+        None if certificate.starts_s() > Some(now_s + CLOCK_ERROR_S) => "is not valid yet".to_owned(),
+        None => return None,
+    };
+    Some(Problem {
+        message: format!("clients refuse the certificate in {}, because it {reason}", certificate.file().display()),
+        remedy: "replace the files; the server needs no restart",
+    })
 }
 
 fn warn_of_expiry(certificate: &Certificate, left: Duration) {

@@ -89,6 +89,14 @@ impl Certificate {
         self.current().identity
     }
 
+    /// The start of the validity of the certificate in use, in Unix time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn starts_s(&self) -> Option<u64> {
+        let own = x509_cert::Certificate::from_der(self.current().certified.cert.first()?).ok()?;
+        Some(own.tbs_certificate().validity().not_before.to_unix_duration().as_secs())
+    }
+
     /// Reloads the files, and returns the identity if it is a new one. While they are invalid, the old certificate
     /// stays in use, and only the first call with each error fails.
     pub fn renew(&self) -> Result<Option<Identity>, TlsError> {

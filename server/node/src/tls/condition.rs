@@ -10,6 +10,8 @@ pub enum Supplier {
     Cluster,
     /// Installs the certificate from an ACME authority.
     Acme,
+    /// Checks that clients can accept the certificate of the reloaded files.
+    Renewal,
 }
 
 /// The state of one supplier's certificate.

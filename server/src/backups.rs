@@ -80,7 +80,8 @@ impl Task for ScheduledBackup {
         CHECK_INTERVAL_MAX.min(self.config.interval / 4)
     }
 
-    fn is_offsite(&self) -> bool {
+    /// Otherwise a coordinator without S3 would keep all backups on its disk.
+    fn is_preferred(&self) -> bool {
         self.config.s3.is_some()
     }
 

@@ -58,6 +58,8 @@ pub struct SharedCertificate {
     served: Arc<Certificate>,
     /// The names to cover beside those of the members.
     further_names: Vec<String>,
+    /// Whether this server has started with files, or with a certificate of the cluster's authority.
+    was_trusted: bool,
     known: Mutex<KnownCertificates>,
 }
 
@@ -72,7 +74,20 @@ impl SharedCertificate {
         if config == TlsConfig::SelfSigned {
             served.report(Supplier::Cluster, Condition { awaited: Some(AWAITED), problem: None });
         }
-        Self { handle, clock, config, data_dir, served, further_names: Vec::new(), known: Mutex::default() }
+
+        let installed = Bundle::read(&data_dir.join(CERT_FILE), &data_dir.join(KEY_FILE));
+        let was_trusted = config != TlsConfig::SelfSigned
+            || installed.is_ok_and(|bundle| matches!(bundle.issued_by(), IssuedBy::Cluster(_)));
+        Self {
+            handle,
+            clock,
+            config,
+            data_dir,
+            served,
+            further_names: Vec::new(),
+            was_trusted,
+            known: Mutex::default(),
+        }
     }
 
     /// Makes the certificates that this server issues cover these names too.
@@ -263,6 +278,11 @@ impl Task for SharedCertificate {
 
     fn is_essential(&self) -> bool {
         true
+    }
+
+    /// A new server cannot tell that clients trust its peers' certificate, and would create another authority.
+    fn is_preferred(&self) -> bool {
+        self.was_trusted
     }
 
     fn interval(&self) -> Duration {

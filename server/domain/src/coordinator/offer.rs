@@ -25,8 +25,8 @@ pub(crate) struct Offer {
     pub(super) tasks: Vec<String>,
     /// The tasks that the server runs even if it is not `allowed` to, while no other server can.
     pub(super) essential: Vec<String>,
-    /// The tasks whose results the server sends off its machine.
-    pub(super) offsite: Vec<String>,
+    /// The tasks for which the server takes precedence over those that do not list them here.
+    pub(super) preferred: Vec<String>,
 }
 
 /// Holds this server's offer, and reads those of its peers.
@@ -42,7 +42,7 @@ pub(super) struct OwnOffer {
     pub(super) allowed: bool,
     pub(super) tasks: Vec<String>,
     pub(super) essential: Vec<String>,
-    pub(super) offsite: Vec<String>,
+    pub(super) preferred: Vec<String>,
 }
 
 impl Offers {
@@ -56,9 +56,9 @@ impl Offers {
     }
 
     pub(crate) async fn own(&self) -> Result<Option<Offer>, Stopped> {
-        let Some(OwnOffer { allowed, tasks, essential, offsite }) = self.own.get().cloned() else { return Ok(None) };
+        let Some(OwnOffer { allowed, tasks, essential, preferred }) = self.own.get().cloned() else { return Ok(None) };
         let boot = self.store.handle().own_record().await?.boot.to_string();
-        Ok(Some(Offer { boot, allowed, tasks, essential, offsite }))
+        Ok(Some(Offer { boot, allowed, tasks, essential, preferred }))
     }
 
     /// The offer that the member has published in its current run.

@@ -1,9 +1,9 @@
 //! Runs each task while this server is its coordinator.
 //!
 //! Each server publishes an *offer*, which names the tasks in its configuration. A task's coordinator is the live
-//! server with the lowest id that offers it and is allowed to coordinate; those that send its result off the machine
-//! come first. If there is none and the task is [essential](Task::is_essential), the coordinator
-//! is the live server with the lowest id that offers it.
+//! server with the lowest id that offers it and is allowed to coordinate, and [preferred](Task::is_preferred) servers
+//! come first. If there is none and the task is [essential](Task::is_essential), the coordinator is the live server
+//! with the lowest id that offers it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,9 +57,10 @@ pub trait Task: Send + Sync {
         self.interval().min(RETRY_INTERVAL_MAX)
     }
 
-    /// Whether this server sends the task's result off the machine. It then takes precedence over servers that do not.
+    /// Whether this server has something for the task that others may lack. It then takes precedence over those. The
+    /// answer must not change while the server runs.
     #[doc(hidden)]
-    fn is_offsite(&self) -> bool {
+    fn is_preferred(&self) -> bool {
         false
     }
 
@@ -89,8 +90,8 @@ pub(crate) fn offer_and_run(
         if task.is_essential() {
             offer.essential.push(key.clone());
         }
-        if task.is_offsite() {
-            offer.offsite.push(key.clone());
+        if task.is_preferred() {
+            offer.preferred.push(key.clone());
         }
 
         if is_allowed || task.is_essential() {
@@ -204,6 +205,8 @@ impl Schedule {
             return Ok(None);
         }
 
+        // The first run of an essential task can be final, so it must not precede the offer of a preferred server.
+        let awaits_all = !self.is_allowed || (self.task.is_essential() && !self.task.is_preferred());
         let undecided_since = self.undecided_since.take().unwrap_or_else(Instant::now);
         for member in members.iter().filter(|member| member.node != me.node) {
             if self.task.is_zonal() && member.zone != me.zone {
@@ -214,7 +217,7 @@ impl Schedule {
             match self.offers.published_by(member).await? {
                 Some(offer) if self.yields_to(&offer, has_lower_id) => return Ok(None),
                 // Otherwise all servers that start together would run the task.
-                None if has_lower_id || !self.is_allowed => self.undecided_since = Some(undecided_since),
+                None if has_lower_id || awaits_all => self.undecided_since = Some(undecided_since),
                 Some(_) | None => {}
             }
         }
@@ -232,8 +235,8 @@ impl Schedule {
             return true;
         }
 
-        let is_offsite = offer.offsite.contains(&self.key);
-        if is_offsite == self.task.is_offsite() { has_lower_id } else { is_offsite }
+        let is_preferred = offer.preferred.contains(&self.key);
+        if is_preferred == self.task.is_preferred() { has_lower_id } else { is_preferred }
     }
 }
 

@@ -88,7 +88,7 @@ pub(crate) async fn coordination(store: &RecordStore, offers: &Offers) -> Result
         if let Some(offer) = offer {
             substitutes.extend(offer.essential.iter().map(|key| (key.clone(), member.name.clone())));
             if offer.allowed {
-                for key in &offer.offsite {
+                for key in &offer.preferred {
                     preferred.entry(key.clone()).or_insert_with(|| member.name.clone());
                 }
             }
@@ -99,7 +99,7 @@ pub(crate) async fn coordination(store: &RecordStore, offers: &Offers) -> Result
         }
     }
 
-    // The first server that sends a task's result off its machine takes precedence.
+    // The first server that is preferred for a task takes precedence.
     for (key, server) in preferred {
         status.tasks.entry(key).or_default().server = Some(server);
     }

@@ -10,12 +10,12 @@ mod command;
 mod launcher;
 mod name;
 mod offsite;
+mod partial;
+mod series;
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::ops::RangeInclusive;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,6 @@ use knot_domain::backup::{Backup, Encryption, TASK};
 use knot_domain::coordinator::{Run, Task};
 use knot_node::handle::{ServerEngine, Stopped};
 use knot_node::net::BoxedFuture;
-use knot_node::os::sync_anywhere;
 use knot_node::{sandbox, storage, text};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -35,13 +34,14 @@ pub(crate) use self::bucket::Bucket;
 pub(crate) use self::launcher::check_command;
 pub(crate) use self::name::BackupName;
 use self::offsite::{Offsite, Quality, Upload};
+pub(crate) use self::partial::PartialFile;
+use self::partial::with_suffix;
+use self::series::{CurrentBackup, Series};
 use crate::config::BackupConfig;
 use crate::config::s3::S3Url;
 
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const PASSPHRASE_BYTES_MAX: usize = 4_096;
-/// The suffix of a file that is still being written.
-const PARTIAL: &str = ".partial";
 /// An empty file with this suffix says that the command has yet to take the backup.
 const UNSENT: &str = ".unsent";
 /// An empty file with this suffix says that the backup lacks damaged documents.
@@ -56,15 +56,6 @@ pub(crate) struct ScheduledBackup {
     is_standalone: bool,
     /// The cluster's uploads to S3, as of the end of the last run.
     uploads: watch::Sender<Vec<Upload>>,
-}
-
-/// The backup of the current interval.
-struct CurrentBackup {
-    file: PathBuf,
-    /// What this run reports about it. `None` if an earlier run has written the file.
-    summary: Option<String>,
-    /// Whether this run has written it, on a server that had the writes of all others.
-    is_confirmed: bool,
 }
 
 impl Task for ScheduledBackup {
@@ -233,195 +224,6 @@ impl ScheduledBackup {
         backup.ok_or_else(|| {
             io::Error::other("this server has not synced with the other servers of its cluster and its zone yet")
         })
-    }
-}
-
-/// The files of one cluster and zone. Other files in the folder are never touched.
-#[derive(Clone)]
-struct Series {
-    config: BackupConfig,
-    cluster: String,
-    /// Takes the place of `cluster` in S3. All standalone servers have the same cluster id, so they use their own ids.
-    offsite_id: String,
-    zone: String,
-    /// The server has a damage report, so another attempt would be incomplete too.
-    has_damage: bool,
-    /// The current interval, from its start until now.
-    interval_ms: RangeInclusive<i64>,
-}
-
-impl Series {
-    fn new(config: BackupConfig, engine: &ServerEngine, interval_ms: RangeInclusive<i64>, is_standalone: bool) -> Self {
-        let cluster = engine.cluster().to_string();
-        let offsite_id = if is_standalone { engine.me().record.node.to_string() } else { cluster.clone() };
-        let zone = engine.me().record.zone.clone();
-        Self { config, cluster, offsite_id, zone, has_damage: !engine.damaged(0, 1).is_empty(), interval_ms }
-    }
-
-    /// Writes the file of the current interval, unless it exists, and deletes the files beyond `keep`.
-    fn add(&self, backup: Backup) -> io::Result<CurrentBackup> {
-        let BackupConfig { dir, keep, passphrase_file, command, is_staging, .. } = &self.config;
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        let mut earlier = self.list("")?;
-        let path = self.path(*self.interval_ms.end());
-
-        // The file may exist although no run has recorded it, as when the data disk was full.
-        let position = earlier.iter().rposition(|file| self.is_current(file));
-        let existing = position.map(|position| earlier.remove(position));
-        if let Some(file) = &existing
-            && !self.is_worth_replacing(file)
-        {
-            return Ok(CurrentBackup { file: file.clone(), summary: None, is_confirmed: false });
-        }
-
-        for partial in self.list(PARTIAL)? {
-            remove_leftover(&partial)?;
-        }
-        let passphrase = passphrase_file.as_deref().map(read_passphrase).transpose()?;
-        let is_confirmed = !backup.manifest().is_unconfirmed;
-        let mut output = PartialFile::create(&path)?;
-        let contents = backup.write(&mut output.file, encryption(passphrase)?).map_err(io::Error::other)?;
-        let is_complete = contents.damaged == 0;
-
-        // An incomplete backup that is merely staged has been uploaded, or is no better than the new one.
-        if *is_staging {
-            for superseded in earlier.extract_if(.., |file| with_suffix(file, INCOMPLETE).exists()) {
-                fs::remove_file(superseded)?;
-            }
-        }
-
-        // The markers are created before the file gets its name, so that it never appears without them.
-        for (marker, applies) in [(UNSENT, command.is_some()), (INCOMPLETE, !is_complete)] {
-            for old_marker in self.list(marker)? {
-                fs::remove_file(old_marker)?;
-            }
-            if applies {
-                File::create(with_suffix(&path, marker))?;
-            }
-        }
-        output.finish()?;
-
-        // The new file is durable now, and replaces the incomplete one of this interval.
-        if let Some(replaced) = existing
-            && replaced != path
-        {
-            fs::remove_file(replaced)?;
-        }
-        // After an incomplete backup, older files may hold the only copies of the damaged documents.
-        if is_complete {
-            // The new file counts as one of the files to keep.
-            let earlier_kept = if *is_staging { 0 } else { *keep as usize - 1 };
-            for expired in earlier.iter().rev().skip(earlier_kept) {
-                fs::remove_file(expired)?;
-            }
-        }
-
-        let mut summary = format!("wrote {} documents to {}", contents.documents, path.display());
-        if !is_confirmed {
-            summary.push_str("; this server could not tell whether it had the writes of all others");
-        }
-        Ok(CurrentBackup { file: path, summary: Some(summary), is_confirmed })
-    }
-
-    fn offsite_name(&self, local: BackupName) -> BackupName {
-        local.with_cluster(&self.offsite_id)
-    }
-
-    /// The earliest name in S3 that a backup of the current interval can have.
-    fn offsite_start(&self) -> BackupName {
-        BackupName::new(&self.offsite_id, &self.zone, *self.interval_ms.start())
-    }
-
-    /// The name of the current interval's file, which need not exist yet.
-    fn current_name(&self) -> BackupName {
-        // If the folder cannot be read, writing the file reports that.
-        let existing = self.list("").unwrap_or_default().into_iter().rfind(|file| self.is_current(file));
-        let name = existing.and_then(|file| BackupName::from_path(&file));
-        name.unwrap_or_else(|| BackupName::new(&self.cluster, &self.zone, *self.interval_ms.end()))
-    }
-
-    fn is_current(&self, file: &Path) -> bool {
-        // Names sort by time.
-        self.path(*self.interval_ms.start()) <= file && file <= self.path(*self.interval_ms.end())
-    }
-
-    /// Whether `file` lacks damaged documents, and this server reports no damage any more.
-    fn is_worth_replacing(&self, file: &Path) -> bool {
-        !self.has_damage && with_suffix(file, INCOMPLETE).exists()
-    }
-
-    fn path(&self, at_ms: i64) -> PathBuf {
-        self.config.dir.join(BackupName::new(&self.cluster, &self.zone, at_ms).to_string())
-    }
-
-    /// Lists the files whose name is one of this series followed by `suffix`, oldest first.
-    fn list(&self, suffix: &str) -> io::Result<Vec<PathBuf>> {
-        let own = BackupName::new(&self.cluster, &self.zone, 0);
-        let mut files = Vec::new();
-        for entry in fs::read_dir(&self.config.dir)? {
-            let path = entry?.path();
-            let name = path.file_name().and_then(|name| BackupName::parse(name.to_str()?.strip_suffix(suffix)?));
-            if name.is_some_and(|name| name.has_series_of(&own)) {
-                files.push(path);
-            }
-        }
-        files.sort();
-        Ok(files)
-    }
-}
-
-/// A private file that gets its name only when it is complete and durable.
-pub(crate) struct PartialFile {
-    pub(crate) file: File,
-    partial: PathBuf,
-    path: PathBuf,
-}
-
-impl PartialFile {
-    pub(crate) fn create(path: &Path) -> io::Result<Self> {
-        if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
-            return Err(io::Error::other("it is not a regular file; name a file, or - for standard output"));
-        }
-
-        let path = std::path::absolute(path)?;
-        let partial = with_suffix(&path, PARTIAL);
-        remove_leftover(&partial)?;
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-        // The lock tells other processes that this file is no leftover. Some network file systems have no locks.
-        let _ = file.try_lock();
-        Ok(Self { file, partial, path })
-    }
-
-    /// Syncs the file, gives it its name, and syncs the folder.
-    pub(crate) fn finish(mut self) -> io::Result<()> {
-        sync_anywhere(&self.file)?;
-        fs::rename(&self.partial, &self.path)?;
-        // Another process may use the partial name next, so `drop` must not delete it.
-        self.partial.clear();
-        self.path.parent().map_or(Ok(()), |folder| sync_anywhere(&File::open(folder)?))
-    }
-}
-
-impl Drop for PartialFile {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.partial);
-    }
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut path = path.to_owned();
-    path.as_mut_os_string().push(suffix);
-    path
-}
-
-/// Deletes the partial file of a writer that has ended. A running writer still holds its lock.
-fn remove_leftover(partial: &Path) -> io::Result<()> {
-    match File::open(partial).map(|file| file.try_lock()) {
-        Ok(Err(TryLockError::WouldBlock)) => {
-            Err(io::Error::other(format!("another process is writing {}", partial.display())))
-        }
-        Ok(_) => fs::remove_file(partial),
-        Err(_) => Ok(()),
     }
 }
 

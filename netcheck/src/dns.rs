@@ -15,12 +15,6 @@ const PORT: u16 = 53;
 const NAME_SERVERS_MAX: usize = 3;
 const DATAGRAM_BYTES_MAX: usize = 4_096;
 
-/// Reads /etc/resolv.conf, and skips the lines that it cannot parse.
-#[must_use]
-pub fn config() -> Config {
-    Config::parse_with_errors(&std::fs::read("/etc/resolv.conf").unwrap_or_default()).0
-}
-
 #[must_use]
 pub fn name_servers(config: &Config) -> Vec<SocketAddr> {
     let servers = config.get_nameservers_or_local().into_iter().take(NAME_SERVERS_MAX);

@@ -14,6 +14,7 @@
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
+use std::process::ExitCode;
 
 /// The only sequences of tags that Unicode recommends.
 const FLAGS: [&str; 3] = [
@@ -45,12 +46,15 @@ pub fn printable_lines(text: &str) -> String {
     shown
 }
 
-/// Prints an error of the command line, which may quote an argument. Help and version are such errors too.
-pub fn print_usage_error(error: &clap::Error) {
+/// Prints an error of the command line, which may quote an argument, and returns its exit code. That is 2, or 0 for
+/// help and version, which clap reports as errors too.
+#[must_use]
+pub fn report_usage_error(error: &clap::Error) -> ExitCode {
     let text = error.render().to_string();
     let shown = printable_lines(&text);
     // Only clap can print the colours. A failure has no place to be reported.
     let _ = if shown == text { error.print() } else { io::stderr().write_all(shown.as_bytes()) };
+    u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
 fn append(shown: &mut String, text: &str) {

@@ -21,7 +21,7 @@ use self::check::{CODE_LIFETIME, Listener, Outcome};
 use self::code::{Code, CodeError};
 use self::ports::{BindError, Ports};
 use crate::diagnosis::Verdict;
-use crate::printable::{print_usage_error, printable_lines};
+use crate::printable::{printable_lines, report_usage_error};
 use crate::probe::{HOLD_MAX, Prober};
 use crate::report::{DetailedReport, Report};
 use crate::target::{CLUSTER_PORT, Target};
@@ -107,10 +107,7 @@ enum CliError {
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => {
-            print_usage_error(&error);
-            return if error.use_stderr() { EXIT_USAGE.into() } else { ExitCode::SUCCESS };
-        }
+        Err(error) => return report_usage_error(&error),
     };
 
     let exit_code = match run(&cli) {

@@ -56,7 +56,7 @@ use std::sync::LazyLock;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
-use knot_netcheck::printable::{print_usage_error, printable_lines};
+use knot_netcheck::printable::{printable_lines, report_usage_error};
 use tracing::Level;
 
 use self::client::ClientArgs;
@@ -232,12 +232,7 @@ const COMPLETIONS_EXAMPLES: &str = "EXAMPLES:
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse_from(arguments::protect_values(Cli::command(), std::env::args_os())) {
         Ok(cli) => cli,
-        Err(error) => {
-            // clap reports help and version as errors.
-            let exit = if error.use_stderr() { Exit::Usage } else { Exit::Ok };
-            print_usage_error(&error);
-            return exit.into();
-        }
+        Err(error) => return report_usage_error(&error),
     };
 
     match run(cli.command) {

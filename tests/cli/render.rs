@@ -33,7 +33,7 @@ fn wait_for_file(shell: &Shell, name: &str, text: &str) {
     wait_for(&format!("{name} is {text:?}"), PATIENCE, || (read(shell, name) == text).then_some(()));
 }
 
-/// Waits until the process whose id is in the file has ended.
+/// Reads a process id from the file `name`, and waits until that process has ended.
 fn wait_for_end_of(shell: &Shell, name: &str) {
     let pid = read(shell, name).trim().parse().unwrap();
     wait_for("the process has ended", PATIENCE, || process::has_ended(pid).then_some(()));

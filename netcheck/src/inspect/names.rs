@@ -18,7 +18,7 @@ const ADDRESSES_MAX: usize = 16;
 pub(super) async fn ask_servers(name: &str, record_type: TYPE) -> Vec<(IpAddr, DnsAnswer)> {
     let Ok(query) = &dns::query(name, record_type) else { return Vec::new() };
 
-    let asking = dns::name_servers(&dns::config()).into_iter().map(|server| async move {
+    let asking = dns::name_servers(&knot_lookup::config()).into_iter().map(|server| async move {
         let answer = match timeout(TIMEOUT, ask(server, query)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => DnsAnswer::Unreachable,

@@ -38,8 +38,13 @@ pub async fn host(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     };
 
     if cfg!(target_env = "musl") {
-        let config = Config::parse_with_errors(&std::fs::read("/etc/resolv.conf").unwrap_or_default()).0;
-        for candidate in candidates(name, &config) {
+        let mut candidates = search_order(name, &config());
+        // musl has tried the name itself, if that comes first.
+        if candidates[0].strip_suffix('.') == Some(name.trim_end_matches('.')) {
+            candidates.remove(0);
+        }
+
+        for candidate in candidates {
             if let Ok(found) = ask_system(&candidate, port).await {
                 return Ok(found);
             }
@@ -48,26 +53,30 @@ pub async fn host(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Err(error)
 }
 
-async fn ask_system(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    Ok(tokio::net::lookup_host((name, port)).await?.collect())
+/// Reads /etc/resolv.conf, and skips the lines that it cannot parse.
+#[must_use]
+pub fn config() -> Config {
+    Config::parse_with_errors(&std::fs::read("/etc/resolv.conf").unwrap_or_default()).0
 }
 
-/// The absolute names that musl may have left out, in the order in which glibc tries them.
-fn candidates(name: &str, config: &Config) -> Vec<String> {
+/// The absolute names that glibc tries for `name`, in order. There is at least one, and each ends with a dot.
+#[must_use]
+pub fn search_order(name: &str, config: &Config) -> Vec<String> {
     if name.ends_with('.') {
-        return Vec::new();
+        return vec![name.to_owned()];
     }
 
-    let domains = config.get_last_search_or_domain().map(|domain| domain.trim_end_matches('.'));
+    let domains = config.get_last_search_or_domain().map(|domain| domain.trim_matches('.'));
     let domains = domains.filter(|domain| !domain.is_empty()).take(SEARCH_DOMAINS_MAX);
-    let mut candidates: Vec<String> = domains.map(|domain| format!("{name}.{domain}.")).collect();
+    let mut names: Vec<String> = domains.map(|domain| format!("{name}.{domain}.")).collect();
 
-    // Otherwise musl has begun with the name itself.
-    let has_searched = !candidates.is_empty() && name.matches('.').count() < config.ndots as usize;
-    if has_searched {
-        candidates.push(format!("{name}."));
-    }
-    candidates
+    let is_qualified = name.matches('.').count() >= config.ndots as usize;
+    names.insert(if is_qualified { 0 } else { names.len() }, format!("{name}."));
+    names
+}
+
+async fn ask_system(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    Ok(tokio::net::lookup_host((name, port)).await?.collect())
 }
 
 #[cfg(test)]
@@ -77,13 +86,14 @@ mod tests {
     #[test]
     fn the_search_covers_the_names_that_glibc_tries() {
         for (name, file, expected) in [
-            ("knot1.au", "search corp.test b.test.", &["knot1.au.corp.test.", "knot1.au.b.test."][..]),
+            ("k.au", "search corp.test b.test.", &["k.au.", "k.au.corp.test.", "k.au.b.test."][..]),
             ("s3.example.com", "search svc.test\noptions ndots:5", &["s3.example.com.svc.test.", "s3.example.com."]),
-            ("knot1.au.", "search corp.test", &[]),
-            ("knot1", "search .", &[]),
-            ("knot1", "", &[]),
+            ("k", "search 1 2 3 4 5 6 7", &["k.1.", "k.2.", "k.3.", "k.4.", "k.5.", "k.6.", "k.7.", "k."]),
+            ("k.au.", "search corp.test", &["k.au."]),
+            ("k", "search .", &["k."]),
+            ("k", "", &["k."]),
         ] {
-            assert_eq!(candidates(name, &Config::parse(file).unwrap()), expected, "{name} with {file}");
+            assert_eq!(search_order(name, &Config::parse(file).unwrap()), expected, "{name} with {file}");
         }
     }
 }

@@ -71,7 +71,7 @@ fn may_receive_admin_token(args: &ClientArgs, endpoint: &Endpoint) -> bool {
 
 /// Looks for a relative path in the working directory, and then in the configuration's `folder`, where the server has
 /// probably started.
-pub(super) fn resolve_path(path: &Path, folder: Option<&Path>) -> PathBuf {
+fn resolve_path(path: &Path, folder: Option<&Path>) -> PathBuf {
     let Some(folder) = folder else { return path.to_owned() };
     let beside = folder.join(path);
     if !path.exists() && beside.exists() { beside } else { path.to_owned() }

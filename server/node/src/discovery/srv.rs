@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use knot_netcheck::dns::{self, invalid};
-use resolv_conf::Config;
 use simple_dns::rdata::RData;
 use simple_dns::{Packet, RCODE, TYPE};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,8 +14,6 @@ use tokio::time::timeout;
 use crate::address::HostPort;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Kubernetes allows this many search domains.
-const SEARCH_DOMAINS_MAX: usize = 32;
 
 /// Whether `host` has the form `_service._tcp.domain`.
 pub(super) fn is_service(host: &str) -> bool {
@@ -26,10 +23,10 @@ pub(super) fn is_service(host: &str) -> bool {
 
 /// Looks up the targets of `service`. It returns those of all priorities, since a server must meet every peer.
 pub(super) async fn targets(service: &str) -> io::Result<Vec<HostPort>> {
-    let config = dns::config();
+    let config = knot_lookup::config();
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no SRV record");
 
-    for name in candidates(service, &config) {
+    for name in knot_lookup::search_order(service, &config) {
         for server in dns::name_servers(&config) {
             let asking = timeout(QUERY_TIMEOUT, ask(server, &name));
             match asking.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
@@ -50,23 +47,6 @@ pub(super) fn absolute(target: &HostPort) -> HostPort {
         return target.clone();
     }
     HostPort::new(&format!("{}.", target.host()), target.port())
-}
-
-/// Lists the names to query, in order. It applies `search` and `ndots` as the system's resolver does.
-fn candidates(service: &str, config: &Config) -> Vec<String> {
-    if let Some(absolute) = service.strip_suffix('.') {
-        return vec![absolute.to_owned()];
-    }
-
-    let domains = config.get_last_search_or_domain().take(SEARCH_DOMAINS_MAX);
-    let mut names: Vec<String> = domains.map(|domain| format!("{service}.{}", domain.trim_matches('.'))).collect();
-    let is_qualified = service.matches('.').count() >= config.ndots as usize;
-    if is_qualified {
-        names.insert(0, service.to_owned());
-    } else {
-        names.push(service.to_owned());
-    }
-    names
 }
 
 /// Asks one name server, over TCP if the reply does not fit a datagram.
@@ -126,13 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn short_names_try_the_search_domains_first() {
-        let config = Config::parse("search a.test b.test\noptions ndots:3\n").unwrap();
-        assert_eq!(candidates("_k._tcp.x", &config), ["_k._tcp.x.a.test", "_k._tcp.x.b.test", "_k._tcp.x"]);
-        assert_eq!(candidates("_k._tcp.x.y", &config)[0], "_k._tcp.x.y");
-        assert_eq!(candidates("_k._tcp.x.", &config), ["_k._tcp.x"]);
-        let config = Config::parse("search 1 2 3 4 5 6 7\n").unwrap();
-        assert!(candidates("_k._tcp.x", &config).contains(&"_k._tcp.x.7".to_owned()));
+    fn a_service_has_two_labels_with_underscores() {
         assert!(is_service("_k._tcp.x") && !is_service("_k.x") && !is_service("k._tcp.x"));
     }
 }

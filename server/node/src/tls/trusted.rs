@@ -1,4 +1,4 @@
-//! The certificates that a client trusts beside those of the system.
+//! Reads the certificates that a client trusts: those that the user has named, and those of the system.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,9 +20,9 @@ pub fn is_stream(path: &Path) -> bool {
 }
 
 pub(super) struct Trusted {
-    /// The given certificates and those of the system, as authorities.
+    /// The authorities that may sign a server's certificate: the named ones, and those of the system.
     pub(super) roots: RootCertStore,
-    /// The given certificates, which a server may also present as its own.
+    /// The named certificates, which a server may also present as its own.
     pub(super) given: Vec<CertificateDer<'static>>,
 }
 

@@ -48,7 +48,6 @@ pub fn printable_lines(text: &str) -> String {
 
 /// Prints an error of the command line, which may quote an argument, and returns its exit code. That is 2, or 0 for
 /// help and version, which clap reports as errors too.
-#[must_use]
 pub fn report_usage_error(error: &clap::Error) -> ExitCode {
     let text = error.render().to_string();
     let shown = printable_lines(&text);

@@ -16,24 +16,23 @@ mod series;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use knot_domain::accounts::{Accounts, Secret, USERS};
+use knot_domain::accounts::{Accounts, Secret};
 use knot_domain::backup::{Backup, Encryption, TASK};
 use knot_domain::coordinator::{Run, Task};
-use knot_node::handle::{ServerEngine, Stopped};
+use knot_node::handle::Stopped;
 use knot_node::net::BoxedFuture;
 use knot_node::{sandbox, storage, text};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 pub(crate) use self::bucket::Bucket;
 pub(crate) use self::launcher::check_command;
 pub(crate) use self::name::BackupName;
-use self::offsite::{Offsite, Quality, Upload};
+use self::offsite::{Offsite, Quality, Upload, Uploader};
 pub(crate) use self::partial::PartialFile;
 use self::partial::with_suffix;
 use self::series::{CurrentBackup, Series};
@@ -55,7 +54,7 @@ pub(crate) struct ScheduledBackup {
     accounts: Arc<Accounts>,
     is_standalone: bool,
     /// The cluster's uploads to S3, as of the end of the last run.
-    uploads: watch::Sender<Vec<Upload>>,
+    uploads: Mutex<Vec<Upload>>,
 }
 
 impl Task for ScheduledBackup {
@@ -77,47 +76,64 @@ impl Task for ScheduledBackup {
     }
 
     fn memory(&self) -> Value {
-        json!(*self.uploads.borrow())
+        json!(*self.uploads.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn run(&self, last: Option<Run>) -> BoxedFuture<'_, Result<Option<String>, String>> {
         Box::pin(async move {
             let recorded = last.as_ref().and_then(|last| Vec::deserialize(&last.memory).ok());
-            self.uploads.send_replace(recorded.unwrap_or_default());
-
-            let series = self.series().await.map_err(|error| error.to_string())?;
-            let Some(CurrentBackup { file, summary, is_confirmed }) = self.write_if_due(&series, last.as_ref()).await?
-            else {
-                return Ok(None);
-            };
-
-            // A failure of one destination must not keep the backup from the other.
-            let is_complete = !with_suffix(&file, INCOMPLETE).exists();
-            let sent = self.send(&file, summary).await;
-            let quality = match (is_complete, is_confirmed) {
-                (true, true) => Quality::Good,
-                (true, false) => Quality::Unconfirmed,
-                (false, _) => Quality::Incomplete,
-            };
-            let uploaded = self.upload(&series, &file, quality).await?;
-            let summary = sent?;
-            if !is_complete {
-                return Err(format!("{} lacks damaged documents, so older files are kept", file.display()));
-            }
-
-            let Some(url) = uploaded else { return Ok(summary) };
-            if self.config.is_staging {
-                fs::remove_file(&file).map_err(|error| self.explain(error))?;
-            }
-            let written = summary.unwrap_or_else(|| format!("wrote {} earlier", file.display()));
-            Ok(Some(format!("{written}; uploaded it to {url}")))
+            let mut uploads = recorded.unwrap_or_default();
+            let outcome = self.back_up(last.as_ref(), &mut uploads).await;
+            *self.uploads.lock().unwrap_or_else(PoisonError::into_inner) = uploads;
+            outcome
         })
     }
 }
 
 impl ScheduledBackup {
     pub(crate) fn new(config: BackupConfig, accounts: Arc<Accounts>, is_standalone: bool) -> Self {
-        Self { config, accounts, is_standalone, uploads: watch::Sender::default() }
+        Self { config, accounts, is_standalone, uploads: Mutex::default() }
+    }
+
+    /// Writes the backup of this interval, unless that is done, and takes it to its destinations.
+    async fn back_up(&self, last: Option<&Run>, uploads: &mut Vec<Upload>) -> Result<Option<String>, String> {
+        let (series, uploader) = self.survey().await.map_err(|error| error.to_string())?;
+        let keep = self.config.keep as usize;
+        let offsite = self.config.s3.clone().map(|place| Offsite::new(place, keep, uploader, uploads));
+
+        // A new folder in S3 gets a backup at once.
+        let interval_ms = series.interval_ms();
+        let has_succeeded = last.is_some_and(|last| !last.failed && interval_ms.contains(&last.at));
+        if has_succeeded && offsite.as_ref().is_none_or(|offsite| offsite.has_upload_since(interval_ms.start)) {
+            return Ok(None);
+        }
+
+        let CurrentBackup { file, summary, is_confirmed } =
+            self.write(series).await.map_err(|error| self.explain(error))?;
+        let is_complete = !with_suffix(&file, INCOMPLETE).exists();
+        let quality = match (is_complete, is_confirmed) {
+            (true, true) => Quality::Good,
+            (true, false) => Quality::Unconfirmed,
+            (false, _) => Quality::Incomplete,
+        };
+
+        // A failure of one destination must not keep the backup from the other.
+        let sent = self.send(&file, summary).await;
+        let uploaded = match offsite {
+            Some(offsite) => Some(upload(offsite, &file, quality, uploads).await?),
+            None => None,
+        };
+        let summary = sent?;
+        if !is_complete {
+            return Err(format!("{} lacks damaged documents, so older files are kept", file.display()));
+        }
+
+        let Some(url) = uploaded else { return Ok(summary) };
+        if self.config.is_staging {
+            fs::remove_file(&file).map_err(|error| self.explain(error))?;
+        }
+        let written = summary.unwrap_or_else(|| format!("wrote {} earlier", file.display()));
+        Ok(Some(format!("{written}; uploaded it to {url}")))
     }
 
     fn explain(&self, error: io::Error) -> String {
@@ -125,60 +141,12 @@ impl ScheduledBackup {
         format!("cannot back up to {}: {}", dir.display(), sandbox::explain(dir, error))
     }
 
-    async fn series(&self) -> Result<Series, Stopped> {
-        let now = self.accounts.now();
-        let interval_ms = i64::try_from(self.config.interval.as_millis()).unwrap_or(i64::MAX);
-        let so_far_ms = now - now.rem_euclid(interval_ms)..=now;
-
+    async fn survey(&self) -> Result<(Series, Uploader), Stopped> {
+        let now_ms = self.accounts.now();
         let config = self.config.clone();
         let is_standalone = self.is_standalone;
-        self.accounts.handle().query(move |engine, _| Series::new(config, engine, so_far_ms, is_standalone)).await
-    }
-
-    fn offsite(&self, series: &Series) -> Option<Offsite> {
-        let place = self.config.s3.clone()?;
-        Some(Offsite::new(place, self.config.keep as usize, &series.offsite_start(), &self.uploads.borrow()))
-    }
-
-    /// Copies the file to S3, if that is configured. Returns the folder there.
-    async fn upload(&self, series: &Series, file: &Path, quality: Quality) -> Result<Option<S3Url>, String> {
-        let Some(mut offsite) = self.offsite(series) else { return Ok(None) };
-        let name = series.offsite_name(BackupName::from_path(file).expect("its series has named it"));
-        let file = file.to_owned();
-        let adding = spawn_blocking(move || (offsite.add(&file, &name, quality), offsite));
-
-        let (added, offsite) = adding.await.map_err(|error| error.to_string())?;
-        self.uploads.send_replace(offsite.uploads);
-        added.map(|()| Some(offsite.folder))
-    }
-
-    /// Fails if this cluster is empty, and the folder in S3 has backups of its series from before.
-    ///
-    /// A cluster that is set up again with its name and key has the same id. Its backup must not become the newest.
-    async fn protect_earlier_backups(&self, series: &Series) -> Result<(), String> {
-        let Some(offsite) = self.offsite(series) else { return Ok(()) };
-        if !offsite.uploads.is_empty() || !self.is_empty().await.map_err(|error| error.to_string())? {
-            return Ok(());
-        }
-
-        let folder = offsite.folder.clone();
-        let series = series.clone();
-        let has_others = spawn_blocking(move || offsite.has_others(&series.offsite_name(series.current_name())));
-        if has_others.await.map_err(|error| error.to_string())?? {
-            return Err(format!(
-                "this cluster is empty, but {folder} has backups of an earlier one with its name and key: restore one, or use another folder"
-            ));
-        }
-        Ok(())
-    }
-
-    /// Whether this server has neither a user nor a user's document.
-    async fn is_empty(&self) -> Result<bool, Stopped> {
-        let has_documents = |engine: &ServerEngine, _| {
-            let mut collections = engine.scopes().into_iter().flat_map(|status| engine.collections(&status.scope));
-            collections.any(|(name, _)| &*name == USERS || !name.starts_with("knot."))
-        };
-        Ok(!self.accounts.handle().query(has_documents).await?)
+        let handle = self.accounts.handle();
+        handle.query(move |engine, _| (Series::new(config, engine, now_ms), Uploader::new(engine, is_standalone))).await
     }
 
     /// Passes the file to the command, unless that has taken it already. Adds to the summary.
@@ -198,33 +166,30 @@ impl ScheduledBackup {
         Ok(Some(format!("{written}; the command has taken it")))
     }
 
-    /// Makes sure that this interval has a file. Returns `None` if a run in this interval has succeeded already.
-    async fn write_if_due(&self, series: &Series, last: Option<&Run>) -> Result<Option<CurrentBackup>, String> {
-        let interval_ms = i64::try_from(self.config.interval.as_millis()).unwrap_or(i64::MAX);
-        let start_ms = *series.interval_ms.start();
-        let this_interval = start_ms..start_ms.saturating_add(interval_ms);
-        let has_succeeded = last.is_some_and(|last| !last.failed && this_interval.contains(&last.at));
-        // A new folder in S3 gets a backup at once.
-        if has_succeeded && self.offsite(series).is_none_or(|offsite| offsite.has_upload_since(&series.offsite_start()))
-        {
-            return Ok(None);
-        }
-
-        let backup = self.begin().await.map_err(|error| self.explain(error))?;
-        self.protect_earlier_backups(series).await?;
-
-        let series = series.clone();
-        let added = spawn_blocking(move || series.add(backup)).await.map_err(io::Error::from).flatten();
-        added.map(Some).map_err(|error| self.explain(error))
-    }
-
-    async fn begin(&self) -> io::Result<Backup> {
+    /// Makes sure that this interval has a file.
+    async fn write(&self, series: Series) -> io::Result<CurrentBackup> {
         // A server that has not synced may lack documents, and its file would count as this interval's backup.
-        let backup = Backup::begin_unless_partial(&self.accounts).await.map_err(io::Error::other)?;
-        backup.ok_or_else(|| {
-            io::Error::other("this server has not synced with the other servers of its cluster and its zone yet")
-        })
+        let Some(backup) = Backup::begin_unless_partial(&self.accounts).await.map_err(io::Error::other)? else {
+            return Err(io::Error::other(
+                "this server has not synced with the other servers of its cluster and its zone yet",
+            ));
+        };
+        spawn_blocking(move || series.add(backup)).await?
     }
+}
+
+/// Copies the file to S3, and returns the folder there. It updates `uploads` even if it fails halfway.
+async fn upload(
+    mut offsite: Offsite,
+    file: &Path,
+    quality: Quality,
+    uploads: &mut Vec<Upload>,
+) -> Result<S3Url, String> {
+    let file = file.to_owned();
+    let adding = spawn_blocking(move || (offsite.add(&file, quality), offsite));
+    let (added, offsite) = adding.await.map_err(|error| error.to_string())?;
+    *uploads = offsite.uploads;
+    added.map(|()| offsite.folder)
 }
 
 pub(crate) fn check_writable(dir: &Path) -> io::Result<()> {

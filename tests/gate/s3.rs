@@ -1,5 +1,6 @@
 //! Backups in S3, with Garage as the store.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
@@ -138,15 +139,8 @@ fn new_data_never_displaces_the_backups_of_other_data() {
 
     // The two standalone servers have one cluster id, and so have the two clusters.
     let mut saved = Vec::new();
-    for (setup, is_reinstalled) in
-        [(standalone(), false), (standalone(), false), (clustered(), false), (clustered(), true)]
-    {
+    for setup in [standalone(), standalone(), clustered(), clustered()] {
         let mut server = Server::start(setup);
-        if is_reinstalled {
-            wait_for("an empty cluster refuses to go on", TIMEOUT, || has_failed_task(&server).then_some(()));
-            assert_eq!(listed(&server), saved);
-        }
-
         server.client().put("/api/documents/users/ann", &json!({})).expect(201);
         let own = wait_for("a backup", TIMEOUT, || listed(&server).into_iter().find(|url| !saved.contains(url)));
         wait_for("it is pruned", TIMEOUT, || (!listed(&server).contains(&own)).then_some(()));
@@ -156,6 +150,12 @@ fn new_data_never_displaces_the_backups_of_other_data() {
         assert!(saved.iter().all(|url| now.contains(url)), "{saved:?} {now:?}");
         saved = now;
     }
+
+    // Each has a series of its own, so a restore does not take the newest for the one that is wanted.
+    let new = Server::prepare(garage.setup("au", "[server.backup.s3]"));
+    let series: BTreeSet<&str> = saved.iter().map(|url| url.split('-').nth(1).unwrap()).collect();
+    assert_eq!(series.len(), 4, "{saved:?}");
+    JsonCli::new().fails(&new, "backup restore s3://backups/knot/ --new-cluster", 2, "several clusters or zones");
 }
 
 #[test]
@@ -169,6 +169,41 @@ fn a_new_folder_gets_the_backup_of_the_present_interval() {
     server.configure(|setup| setup.extra += "url = 's3://backups/knot'\n");
     server.restart();
     wait_for("its upload", TIMEOUT, || listed(&server).pop());
+}
+
+#[test]
+fn a_backup_by_hand_is_encrypted_like_the_scheduled_ones() {
+    let Some(garage) = Garage::start() else { return };
+    let passphrase = garage.folder.path().join("passphrase");
+    fs::write(&passphrase, "a long secret").unwrap();
+    let schedule =
+        format!("[server.backup]\npassphrase_file = {passphrase:?}\n[server.backup.s3]\nurl = 's3://backups/knot'");
+    let server = Server::start(garage.setup("au", &schedule));
+    assert_eq!(JsonCli::new().ok(&server, "backup create s3://backups/knot/by-hand")["encrypted"], true);
+}
+
+#[test]
+fn an_odd_key_of_another_program_hides_no_scheduled_backup() {
+    let Some(garage) = Garage::start().filter(|_| Shell::new().has("curl")) else { return };
+    let server = Server::start(garage.setup("au", "[server.backup.s3]\nurl = 's3://backups/knot'"));
+    let scheduled = wait_for("a backup", TIMEOUT, || listed(&server).pop());
+
+    let mut curl = Command::new("curl");
+    curl.args([
+        "--fail",
+        "--noproxy",
+        "*",
+        "--aws-sigv4",
+        "aws:amz:garage:s3",
+        "--user",
+        &format!("{KEY_ID}:{SECRET_KEY}"),
+    ]);
+    curl.args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--request", "PUT", "--data", "x"]);
+    let output = curl.arg(format!("http://127.0.0.1:{}/backups/knot//x", garage.port)).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    assert_eq!(listed(&server), [scheduled]);
+    JsonCli::new().ok(&server, "backup verify s3://backups/knot/");
 }
 
 #[test]

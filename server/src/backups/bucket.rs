@@ -3,15 +3,17 @@
 //! Objects travel in parts, so memory stays small and a broken connection repeats only one part. An upload becomes
 //! visible only when it is complete.
 
+use std::error::Error;
 use std::io::{self, Read, Write};
-use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{iter, mem};
 
 use async_trait::async_trait;
 use bytes::{Buf, Bytes};
 use http_body_util::{BodyExt, Full};
-use hyper::Request;
+use hyper::header::RANGE;
+use hyper::{Method, Request};
 use knot_fetch::Transport;
 use knot_node::net::{BoxedNetwork, OsNetwork};
 use knot_node::tls::client_tls;
@@ -19,10 +21,13 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{ClientOptions, GetOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig};
 use tokio::runtime::Runtime;
+use tokio::time::timeout;
 
+use super::name;
 use crate::config::s3::{S3Access, S3Url};
 use crate::run::services::connector;
 
@@ -30,6 +35,8 @@ use crate::run::services::connector;
 const PART_BYTES: usize = 8 << 20;
 /// One part may take this long, which needs 28 kB/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// A request that carries no part, in either direction, may take this long.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRIES_MAX: usize = 4;
 /// An error of the store can quote a whole page.
 const MESSAGE_BYTES_MAX: usize = 600;
@@ -106,13 +113,29 @@ impl Bucket {
     }
 
     /// The objects directly within a folder, by name.
+    ///
+    /// The library refuses a whole list for one odd key, such as `a//b`. This then lists only the scheduled backups.
     pub(crate) fn list(&self, folder: &S3Url) -> io::Result<Vec<Listed>> {
-        let found = self.wait(self.store.list_with_delimiter(Some(&path(folder)?)))?;
-        let describe =
-            |object: &ObjectMeta| Some(Listed { name: object.location.filename()?.to_owned(), bytes: object.size });
-        let mut objects: Vec<Listed> = found.objects.iter().filter_map(describe).collect();
-        objects.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(objects)
+        match self.list_beginning(folder, "") {
+            Err(error) if error.kind() == io::ErrorKind::InvalidFilename => {
+                tracing::warn!("{folder} has an invalid key, so only scheduled backups are listed: {error}");
+                self.list_scheduled(folder)
+            }
+            listed => listed,
+        }
+    }
+
+    /// The objects directly within a folder whose names begin like that of a scheduled backup.
+    pub(crate) fn list_scheduled(&self, folder: &S3Url) -> io::Result<Vec<Listed>> {
+        self.list_beginning(folder, name::PREFIX)
+    }
+
+    /// Fails if the store does not respond. An upload would take ten minutes to find that out.
+    pub(super) fn check_response(&self, url: &S3Url) -> io::Result<()> {
+        match self.download(url) {
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Fails with [`io::ErrorKind::NotFound`] if there is no such object.
@@ -127,6 +150,28 @@ impl Bucket {
 
     pub(crate) fn delete(&self, url: &S3Url) -> io::Result<()> {
         self.wait(self.store.delete(&path(url)?))
+    }
+
+    fn list_beginning(&self, folder: &S3Url, start: &str) -> io::Result<Vec<Listed>> {
+        let prefix = folder.join(start).key;
+        let mut objects = Vec::new();
+        let mut page_token = None;
+        loop {
+            let options = PaginatedListOptions { delimiter: Some("/".into()), page_token, ..Default::default() };
+            let page = self.wait(self.store.list_paginated(Some(&prefix), options))?;
+            for ObjectMeta { location, size, .. } in page.result.objects {
+                // Some programs mark a folder with an empty object of its name.
+                if location.as_ref() != folder.key {
+                    objects.extend(location.filename().map(|name| Listed { name: name.to_owned(), bytes: size }));
+                }
+            }
+
+            page_token = page.page_token;
+            if page_token.is_none() {
+                objects.sort_by(|one, other| one.name.cmp(&other.name));
+                return Ok(objects);
+            }
+        }
     }
 
     fn wait<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
@@ -205,14 +250,26 @@ fn path(url: &S3Url) -> io::Result<Path> {
 
 /// Shortens an error of the library to one line.
 fn describe(error: object_store::Error) -> io::Error {
-    let is_missing = matches!(error, object_store::Error::NotFound { .. });
+    let mut causes = iter::successors(error.source(), |cause| (*cause).source());
+    let kind = if matches!(error, object_store::Error::NotFound { .. }) {
+        io::ErrorKind::NotFound
+    } else if matches!(error, object_store::Error::InvalidPath { .. }) {
+        io::ErrorKind::InvalidFilename
+    } else if causes.any(|cause| cause.is::<Silent>()) {
+        io::ErrorKind::TimedOut
+    } else {
+        io::ErrorKind::Other
+    };
+
     let text = error.to_string();
     let words: Vec<&str> = text.trim_start_matches("Generic S3 error: ").split_whitespace().collect();
     let line = words.join(" ");
-
-    let kind = if is_missing { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
     io::Error::new(kind, &line[..line.floor_char_boundary(MESSAGE_BYTES_MAX)])
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("no response within {} s", SHORT_TIMEOUT.as_secs())]
+struct Silent;
 
 #[derive(Clone, Debug)]
 struct S3Transport(Arc<Transport>);
@@ -227,9 +284,16 @@ impl HttpConnector for S3Transport {
 impl HttpService for S3Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
-        let request = Request::from_parts(head, body.collect().await?.to_bytes());
-        // Every request of a backup is safe to repeat, and the library repeats all that fail in this way.
-        let response = self.0.send(request).await.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
+        let carries_part = matches!(head.method, Method::PUT | Method::POST) || head.headers.contains_key(RANGE);
+        let sending = self.0.send(Request::from_parts(head, body.collect().await?.to_bytes()));
+
+        // Every request of a backup is safe to repeat, and the library repeats all that fail with this kind.
+        let response = if carries_part {
+            sending.await
+        } else {
+            timeout(SHORT_TIMEOUT, sending).await.map_err(|_| HttpError::new(HttpErrorKind::Request, Silent))?
+        };
+        let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         Ok(response.map(|body| HttpResponseBody::new(Full::new(body).map_err(|never| match never {}))))
     }
 }

@@ -9,11 +9,13 @@ use knot_formats::timestamp::rfc3339;
 /// The form of the time in a name, with each digit as 0.
 const TIME_FORM: &str = "00000000T000000Z";
 const CLUSTER_DIGITS: usize = 8;
+/// Begins every name.
+pub(super) const PREFIX: &str = "knot-";
 
 /// The names of one cluster and zone form a *series*, and sort by time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BackupName {
-    /// The start of the cluster's id.
+    /// The start of the cluster's id. In S3, it is that of the server that has begun the series.
     pub(crate) cluster: String,
     pub(crate) zone: String,
     time: String,
@@ -28,7 +30,7 @@ impl BackupName {
 
     /// Returns `None` for any other name.
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        let (cluster, rest) = name.strip_prefix("knot-")?.strip_suffix(".backup")?.split_once('-')?;
+        let (cluster, rest) = name.strip_prefix(PREFIX)?.strip_suffix(".backup")?.split_once('-')?;
         let (zone, time) = rest.rsplit_once('-')?;
         if cluster.len() != CLUSTER_DIGITS || time.replace(|c: char| c.is_ascii_digit(), "0") != TIME_FORM {
             return None;
@@ -55,6 +57,6 @@ impl BackupName {
 
 impl fmt::Display for BackupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "knot-{}-{}-{}.backup", self.cluster, self.zone, self.time)
+        write!(f, "{PREFIX}{}-{}-{}.backup", self.cluster, self.zone, self.time)
     }
 }

@@ -1,12 +1,16 @@
 //! The series of scheduled backups in a folder of S3.
 //!
-//! A name does not tell who has written an object: a cluster that is set up again has its earlier id. So the cluster
-//! records its uploads, and deletes only those. If it loses an entry, through a crash or a partition, that object stays.
+//! A cluster that is set up again has its earlier id, so that id cannot name a series here. Instead, a series takes
+//! the id of the server that begins it, which no other installation has.
+//!
+//! The cluster records its uploads, continues their series, and deletes only those. If it loses an entry, through a
+//! crash or a partition, that object stays.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use knot_node::handle::ServerEngine;
 use serde::{Deserialize, Serialize};
 
 use super::bucket::Bucket;
@@ -22,14 +26,26 @@ pub(super) struct Offsite {
     access: S3Access,
     /// At least 1.
     keep: usize,
+    owner: String,
+    /// The id in the names.
+    series: String,
     /// In the order of the uploads, which a wrong clock does not affect.
     pub(super) uploads: Vec<Upload>,
+}
+
+/// The server that is about to upload.
+pub(super) struct Uploader {
+    node: String,
+    /// Identifies its data, and changes with a restore. It is the cluster's id, but all standalone servers share that.
+    owner: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Upload {
     url: String,
     quality: Quality,
+    /// That of its [`Uploader`].
+    owner: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,36 +58,34 @@ pub(super) enum Quality {
     Incomplete,
 }
 
+impl Uploader {
+    pub(super) fn new(engine: &ServerEngine, is_standalone: bool) -> Self {
+        let node = engine.me().record.node.to_string();
+        Self { owner: if is_standalone { node.clone() } else { engine.cluster().to_string() }, node }
+    }
+}
+
 impl Offsite {
-    /// Takes those of the `recorded` uploads that are in this folder and of this series. A restored cluster has a new
-    /// series, and must leave the backups of the old one.
-    pub(super) fn new(place: (S3Url, S3Access), keep: usize, series: &BackupName, recorded: &[Upload]) -> Self {
+    /// A restored cluster has the `recorded` uploads of the old one, and must leave them.
+    pub(super) fn new(place: (S3Url, S3Access), keep: usize, uploader: Uploader, recorded: &[Upload]) -> Self {
         let (folder, access) = place;
-        let is_own = |upload: &&Upload| {
-            let name = upload.object_name();
-            upload.url == folder.join(name).to_string()
-                && parse_name(name).is_some_and(|name| name.has_series_of(series))
-        };
-        let uploads = recorded.iter().filter(is_own).cloned().collect();
-        Self { folder, access, keep, uploads }
+        let Uploader { node, owner } = uploader;
+        let mut uploads: Vec<Upload> = recorded.iter().filter(|upload| upload.owner == owner).cloned().collect();
+        let series = uploads.last().and_then(|last| parse_name(last.object_name())).map_or(node, |name| name.cluster);
+
+        uploads.retain(|upload| upload.url == folder.join(upload.object_name()).to_string());
+        Self { folder, access, keep, owner, series, uploads }
     }
 
-    /// Whether the last upload is a complete backup whose name is `start` or later.
-    pub(super) fn has_upload_since(&self, start: &BackupName) -> bool {
-        self.uploads.last().and_then(|last| BackupName::parse(last.object_name())).is_some_and(|name| name >= *start)
-    }
-
-    /// Whether the folder has a backup of the series of `own`, other than `own`.
-    pub(super) fn has_others(&self, own: &BackupName) -> Result<bool, String> {
-        let folder = &self.folder;
-        let listed = Bucket::open(folder, &self.access).and_then(|bucket| bucket.list(folder));
-        let listed = listed.map_err(|error| format!("cannot list {folder}: {error}"))?;
-        let mut names = listed.iter().filter_map(|object| parse_name(&object.name));
-        Ok(names.any(|name| name.has_series_of(own) && name != *own))
+    /// Whether the last upload is a complete backup of this Unix time or later.
+    pub(super) fn has_upload_since(&self, start_ms: i64) -> bool {
+        let last = self.uploads.last().and_then(|last| BackupName::parse(last.object_name()));
+        last.is_some_and(|name| name >= BackupName::new(&name.cluster, &name.zone, start_ms))
     }
 
     /// Uploads the file unless that has been done, and then deletes the uploads that it supersedes.
-    pub(super) fn add(&mut self, file: &Path, name: &BackupName, quality: Quality) -> Result<(), String> {
+    pub(super) fn add(&mut self, file: &Path, quality: Quality) -> Result<(), String> {
+        let name = BackupName::from_path(file).expect("its series has named it").with_cluster(&self.series);
         let folder = self.folder.clone();
         let cannot_upload = |error: io::Error| format!("cannot upload {} to {folder}: {error}", file.display());
         // With the suffix, a restore of the newest backup does not choose it.
@@ -81,7 +95,7 @@ impl Offsite {
         let bucket = Bucket::open(&folder, &self.access).map_err(cannot_upload)?;
         if self.uploads.iter().all(|upload| upload.object_name() != name) {
             copy(file, &bucket, &url).map_err(cannot_upload)?;
-            self.uploads.push(Upload { url: url.to_string(), quality });
+            self.uploads.push(Upload { url: url.to_string(), quality, owner: self.owner.clone() });
             self.uploads.drain(..self.uploads.len().saturating_sub(UPLOADS_MAX.max(2 * self.keep + 1)));
         }
 
@@ -119,6 +133,7 @@ fn parse_name(object: &str) -> Option<BackupName> {
 }
 
 fn copy(file: &Path, bucket: &Bucket, url: &S3Url) -> io::Result<()> {
+    bucket.check_response(url)?;
     let mut upload = bucket.upload(url)?;
     io::copy(&mut File::open(file)?, &mut upload)?;
     upload.finish()
@@ -136,8 +151,10 @@ mod tests {
                 'u' => Quality::Unconfirmed,
                 _ => Quality::Incomplete,
             };
-            let mut uploads: Vec<Upload> =
-                series.chars().map(|letter| Upload { url: letter.to_string(), quality: quality(letter) }).collect();
+            let mut uploads: Vec<Upload> = series
+                .chars()
+                .map(|letter| Upload { url: letter.to_string(), quality: quality(letter), owner: String::new() })
+                .collect();
             while let Some(position) = first_superseded(&uploads, 2) {
                 uploads.remove(position);
             }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::ops::RangeInclusive;
+use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -23,30 +23,27 @@ pub(super) struct CurrentBackup {
 }
 
 /// The files of one cluster and zone. Other files in the folder are never touched.
-#[derive(Clone)]
 pub(super) struct Series {
     config: BackupConfig,
     cluster: String,
-    /// Takes the place of `cluster` in S3. All standalone servers have the same cluster id, so they use their own ids.
-    offsite_id: String,
     zone: String,
     /// The server has a damage report, so another attempt would be incomplete too.
     has_damage: bool,
-    /// The current interval, from its start until now.
-    pub(super) interval_ms: RangeInclusive<i64>,
+    now_ms: i64,
 }
 
 impl Series {
-    pub(super) fn new(
-        config: BackupConfig,
-        engine: &ServerEngine,
-        interval_ms: RangeInclusive<i64>,
-        is_standalone: bool,
-    ) -> Self {
+    pub(super) fn new(config: BackupConfig, engine: &ServerEngine, now_ms: i64) -> Self {
         let cluster = engine.cluster().to_string();
-        let offsite_id = if is_standalone { engine.me().record.node.to_string() } else { cluster.clone() };
         let zone = engine.me().record.zone.clone();
-        Self { config, cluster, offsite_id, zone, has_damage: !engine.damaged(0, 1).is_empty(), interval_ms }
+        Self { config, cluster, zone, has_damage: !engine.damaged(0, 1).is_empty(), now_ms }
+    }
+
+    /// The current interval, in Unix time.
+    pub(super) fn interval_ms(&self) -> Range<i64> {
+        let length_ms = i64::try_from(self.config.interval.as_millis()).unwrap_or(i64::MAX);
+        let start_ms = self.now_ms - self.now_ms.rem_euclid(length_ms);
+        start_ms..start_ms.saturating_add(length_ms)
     }
 
     /// Writes the file of the current interval, unless it exists, and deletes the files beyond `keep`.
@@ -54,7 +51,7 @@ impl Series {
         let BackupConfig { dir, keep, passphrase_file, command, is_staging, .. } = &self.config;
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let mut earlier = self.list("")?;
-        let path = self.path(*self.interval_ms.end());
+        let path = self.path(self.now_ms);
 
         // The file may exist although no run has recorded it, as when the data disk was full.
         let position = earlier.iter().rposition(|file| self.is_current(file));
@@ -114,26 +111,9 @@ impl Series {
         Ok(CurrentBackup { file: path, summary: Some(summary), is_confirmed })
     }
 
-    pub(super) fn offsite_name(&self, local: BackupName) -> BackupName {
-        local.with_cluster(&self.offsite_id)
-    }
-
-    /// The earliest name in S3 that a backup of the current interval can have.
-    pub(super) fn offsite_start(&self) -> BackupName {
-        BackupName::new(&self.offsite_id, &self.zone, *self.interval_ms.start())
-    }
-
-    /// The name of the current interval's file, which need not exist yet.
-    pub(super) fn current_name(&self) -> BackupName {
-        // If the folder cannot be read, writing the file reports that.
-        let existing = self.list("").unwrap_or_default().into_iter().rfind(|file| self.is_current(file));
-        let name = existing.and_then(|file| BackupName::from_path(&file));
-        name.unwrap_or_else(|| BackupName::new(&self.cluster, &self.zone, *self.interval_ms.end()))
-    }
-
     fn is_current(&self, file: &Path) -> bool {
         // Names sort by time.
-        self.path(*self.interval_ms.start()) <= file && file <= self.path(*self.interval_ms.end())
+        self.path(self.interval_ms().start) <= file && file <= self.path(self.now_ms)
     }
 
     /// Whether `file` lacks damaged documents, and this server reports no damage any more.

@@ -48,7 +48,7 @@ pub(super) enum BackupCommand {
         /// Ask for a passphrase and encrypt
         #[arg(long)]
         encrypt: bool,
-        /// Encrypt with this passphrase
+        /// Encrypt with this passphrase [default for S3: that of the scheduled backups]
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
         #[command(flatten)]
@@ -85,7 +85,10 @@ pub(super) enum BackupCommand {
 
 pub(super) fn run(command: BackupCommand) -> Result<(), CliError> {
     match command {
-        BackupCommand::Create { file, encrypt, passphrase_file, client } => {
+        BackupCommand::Create { file, encrypt, mut passphrase_file, client } => {
+            if passphrase_file.is_none() && !encrypt {
+                passphrase_file = place::configured_passphrase(&file, client.config.as_deref())?;
+            }
             let passphrase = match passphrase_file {
                 Some(path) => Some(read_passphrase(&path).map_err(failure)?),
                 None => encrypt.then(ask_new_passphrase).transpose()?,

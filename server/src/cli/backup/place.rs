@@ -120,7 +120,7 @@ pub(super) fn list(url: Option<S3Url>, config: Option<&Path>, as_json: bool) -> 
 
 /// Fails unless the folder has exactly one series that fits. A restore must not guess between clusters or zones.
 fn newest(bucket: &Bucket, folder: &S3Url, zone: Option<&str>) -> Result<S3Url, CliError> {
-    let objects = bucket.list(folder).map_err(|error| cannot_list(folder, &error))?;
+    let objects = bucket.list_scheduled(folder).map_err(|error| cannot_list(folder, &error))?;
     let mut names: Vec<BackupName> = objects.iter().filter_map(|object| BackupName::parse(&object.name)).collect();
     names.retain(|name| zone.is_none_or(|zone| name.zone == zone));
     names.sort();
@@ -146,6 +146,14 @@ fn newest(bucket: &Bucket, folder: &S3Url, zone: Option<&str>) -> Result<S3Url, 
             ))))
         }
     }
+}
+
+/// The file of the passphrase with which the server encrypts its own uploads, if `argument` is in S3.
+pub(super) fn configured_passphrase(argument: &Path, config: Option<&Path>) -> Result<Option<PathBuf>, CliError> {
+    if matches!(parse(argument)?, Named::Local) {
+        return Ok(None);
+    }
+    Ok(Settings::load(config)?.config.backup.and_then(|backup| backup.passphrase_file))
 }
 
 fn parse(argument: &Path) -> Result<Named, CliError> {

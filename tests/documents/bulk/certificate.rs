@@ -96,6 +96,36 @@ fn a_new_cluster_key_replaces_the_authority_only_with_consent() {
 }
 
 #[test]
+fn a_new_server_creates_no_authority_beside_a_trusted_one_that_may_not_coordinate() {
+    let mut servers = prepare(&["au", "au"]);
+    let peers = servers[0].setup.cluster.as_ref().unwrap().peers.clone();
+    servers[0].configure(|setup| {
+        setup.variables.push(("KNOT_COORDINATOR", "false".to_owned()));
+        setup.cluster.as_mut().unwrap().peers.clear();
+    });
+    servers[0].spawn();
+    let first = wait_until_shared(&servers[..1], "");
+    servers[0].stop();
+
+    // No key opens the stored authority any more.
+    for server in &mut servers {
+        server.configure(|setup| {
+            let cluster = setup.cluster.as_mut().unwrap();
+            cluster.keys = vec!["n".repeat(32)];
+            cluster.peers.clone_from(&peers);
+        });
+        server.spawn();
+    }
+    wait_for("the new server leaves the task to the trusted one", TIMEOUT, || {
+        let status = command(&servers[1], "cluster status --json").output().unwrap().stdout;
+        let task = serde_json::from_slice::<serde_json::Value>(&status).ok()?["coordinator"]["tasks"][0].take();
+        (task["server"] == "n0" && task["last"]["failed"] == true).then_some(())
+    });
+    wait_until_trusted(&servers[0], &first);
+    assert!(!servers[1].log().contains("clients must trust the new one"));
+}
+
+#[test]
 fn the_coordinator_renews_30_days_before_expiry() {
     let (mut servers, ahead_ms) = (prepare(&["au", "uk"]), Arc::new(AtomicI64::new(0)));
     let (runtime, (_stop, stopped)) = (tokio::runtime::Runtime::new().unwrap(), watch::channel(false));

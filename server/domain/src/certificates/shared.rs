@@ -16,6 +16,7 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use knot_engine::documents::Scope;
@@ -58,8 +59,8 @@ pub struct SharedCertificate {
     served: Arc<Certificate>,
     /// The names to cover beside those of the members.
     further_names: Vec<String>,
-    /// Whether this server has started with files, or with a certificate of the cluster's authority.
-    was_trusted: bool,
+    /// Whether this server has files, or a certificate of the cluster's authority.
+    is_trusted: AtomicBool,
     known: Mutex<KnownCertificates>,
 }
 
@@ -76,7 +77,7 @@ impl SharedCertificate {
         }
 
         let installed = Bundle::read(&data_dir.join(CERT_FILE), &data_dir.join(KEY_FILE));
-        let was_trusted = config != TlsConfig::SelfSigned
+        let is_trusted = config != TlsConfig::SelfSigned
             || installed.is_ok_and(|bundle| matches!(bundle.issued_by(), IssuedBy::Cluster(_)));
         Self {
             handle,
@@ -85,7 +86,7 @@ impl SharedCertificate {
             data_dir,
             served,
             further_names: Vec::new(),
-            was_trusted,
+            is_trusted: is_trusted.into(),
             known: Mutex::default(),
         }
     }
@@ -155,9 +156,10 @@ impl SharedCertificate {
             known.vault = vault;
         }
 
-        // Withdraw the files that the operator has replaced or no longer configures. Unreadable files are neither.
+        // Withdraw the files that the operator has replaced or no longer configures. Files that are unreadable, or
+        // not valid yet, replace nothing.
         let own = self.read_own_files().await?;
-        if own.is_some() || self.config == TlsConfig::SelfSigned {
+        if own.as_ref().is_some_and(|own| own.is_valid(self.now_s())) || self.config == TlsConfig::SelfSigned {
             known.vault.withdraw(handle, own.as_ref().map(|own| &own.bundle)).await?;
         }
 
@@ -176,6 +178,7 @@ impl SharedCertificate {
 
         if self.config == TlsConfig::SelfSigned {
             self.install(bundle.clone()).await?;
+            self.is_trusted.fetch_or(current.is_self_signed(), Ordering::Relaxed);
             known.on_installed(current);
         }
         Ok(())
@@ -282,7 +285,7 @@ impl Task for SharedCertificate {
 
     /// A new server cannot tell that clients trust its peers' certificate, and would create another authority.
     fn is_preferred(&self) -> bool {
-        self.was_trusted
+        self.is_trusted.load(Ordering::Relaxed)
     }
 
     fn interval(&self) -> Duration {

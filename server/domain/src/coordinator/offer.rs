@@ -1,6 +1,6 @@
 //! A server's offer to coordinate, published in its `knot.servers` record.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use knot_engine::membership::{Record, Status};
 use knot_node::handle::{ServerEngine, Stopped};
@@ -15,7 +15,7 @@ use crate::records::store::RecordStore;
 pub(crate) const FIELD: &str = "coordinator";
 
 /// The tasks that a server has, and whether its configuration allows it to coordinate.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Offer {
     /// The run of the server that made the offer. An offer ends with its run, so a server that returns to an earlier
@@ -29,36 +29,65 @@ pub(crate) struct Offer {
     pub(super) preferred: Vec<String>,
 }
 
+/// How well a server suits a task. The highest rank coordinates it, and the lowest id among equals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    is_preferred: bool,
+    is_allowed: bool,
+}
+
 /// Holds this server's offer, and reads those of its peers.
 #[derive(Debug)]
 pub(crate) struct Offers {
     store: Arc<RecordStore>,
-    own: OnceLock<OwnOffer>,
+    /// It has no `boot`.
+    own: Mutex<Option<Offer>>,
 }
 
-/// The part of this server's [`Offer`] that comes from its configuration.
-#[derive(Clone, Debug, Default)]
-pub(super) struct OwnOffer {
-    pub(super) allowed: bool,
-    pub(super) tasks: Vec<String>,
-    pub(super) essential: Vec<String>,
-    pub(super) preferred: Vec<String>,
+impl Offer {
+    pub(super) fn new(allowed: bool) -> Self {
+        Self { allowed, ..Self::default() }
+    }
+
+    /// Returns `None` if the server never runs the task.
+    pub(super) fn rank(&self, task: &String) -> Option<Rank> {
+        let may_run = (self.allowed && self.tasks.contains(task)) || self.essential.contains(task);
+        may_run.then(|| Rank { is_preferred: self.preferred.contains(task), is_allowed: self.allowed })
+    }
+}
+
+impl Rank {
+    pub(super) const HIGHEST: Self = Self { is_preferred: true, is_allowed: true };
 }
 
 impl Offers {
     pub(crate) fn new(store: &Arc<RecordStore>) -> Self {
-        Self { store: store.clone(), own: OnceLock::new() }
+        Self { store: store.clone(), own: Mutex::default() }
     }
 
     /// Sets this server's offer. Only the first call counts.
-    pub(super) fn set_own(&self, offer: OwnOffer) {
-        self.own.get_or_init(|| offer);
+    pub(super) fn set_own(&self, offer: Offer) {
+        self.lock_own().get_or_insert(offer);
     }
 
-    pub(crate) async fn own(&self) -> Result<Option<Offer>, Stopped> {
-        let Some(OwnOffer { allowed, tasks, essential, preferred }) = self.own.get().cloned() else { return Ok(None) };
+    /// Makes this server a preferred one for the task, until it stops.
+    pub(super) fn prefer(&self, task: &String) {
+        if let Some(offer) = self.lock_own().as_mut()
+            && !offer.preferred.contains(task)
+        {
+            offer.preferred.push(task.clone());
+        }
+    }
+
+    pub(crate) fn own(&self) -> Option<Offer> {
+        self.lock_own().clone()
+    }
+
+    /// This server's offer in the form in which it publishes that.
+    pub(crate) async fn own_for_peers(&self) -> Result<Option<Offer>, Stopped> {
+        let Some(offer) = self.own() else { return Ok(None) };
         let boot = self.store.handle().own_record().await?.boot.to_string();
-        Ok(Some(Offer { boot, allowed, tasks, essential, preferred }))
+        Ok(Some(Offer { boot, ..offer }))
     }
 
     /// The offer that the member has published in its current run.
@@ -66,6 +95,10 @@ impl Offers {
         let record = self.store.read_intact(SERVERS, &member.node.to_string()).await?;
         let offer = record.as_ref().and_then(|record| record.get(FIELD)).map(records::read::<Offer>);
         Ok(offer.filter(|offer| offer.boot == member.boot.to_string()))
+    }
+
+    fn lock_own(&self) -> MutexGuard<'_, Option<Offer>> {
+        self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -85,14 +118,34 @@ mod tests {
     use super::*;
     use crate::fixture::Fixture;
 
+    #[test]
+    fn a_preferred_server_comes_first_unless_it_may_not_run_the_task() {
+        let task = "task".to_owned();
+        let rank = |allowed, is_essential, is_preferred| {
+            let list = |has_task: bool| if has_task { vec![task.clone()] } else { Vec::new() };
+            let (essential, preferred) = (list(is_essential), list(is_preferred));
+            Offer { tasks: list(true), essential, preferred, ..Offer::new(allowed) }.rank(&task)
+        };
+
+        assert_eq!(rank(false, false, true), None);
+        assert_eq!(Offer::new(true).rank(&task), None);
+        assert_eq!(rank(true, false, true), Some(Rank::HIGHEST));
+        let essential =
+            [rank(false, true, false), rank(true, true, false), rank(false, true, true), rank(true, true, true)];
+        assert!(essential[0].is_some() && essential.is_sorted_by(|lower, higher| lower < higher));
+    }
+
     #[tokio::test]
     async fn a_published_offer_counts_only_for_the_run_that_made_it() {
         let fixture = Fixture::start();
         let (store, offers) = (fixture.store(), Offers::new(fixture.records()));
         let me = store.handle().query(|engine, _| engine.me().record.clone()).await.unwrap();
-        assert!(offers.own().await.unwrap().is_none());
-        offers.set_own(OwnOffer { allowed: true, tasks: vec!["backup/gb".to_owned()], ..OwnOffer::default() });
-        store.merge(SERVERS, &me.node.to_string(), json!({FIELD: offers.own().await.unwrap()})).await.unwrap();
+        assert!(offers.own().is_none());
+        offers.set_own(Offer { tasks: vec!["backup/gb".to_owned()], ..Offer::new(true) });
+        store
+            .merge(SERVERS, &me.node.to_string(), json!({FIELD: offers.own_for_peers().await.unwrap()}))
+            .await
+            .unwrap();
         assert_eq!(offers.published_by(&me).await.unwrap().unwrap().tasks, ["backup/gb"]);
         store.merge(SERVERS, &me.node.to_string(), json!({FIELD: {"boot": "earlier"}})).await.unwrap();
         assert!(offers.published_by(&me).await.unwrap().is_none());

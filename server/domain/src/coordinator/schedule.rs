@@ -1,10 +1,9 @@
 //! Runs each task while this server is its coordinator.
 //!
 //! Each server publishes an *offer*, which names the tasks in its configuration. A task's coordinator is the live
-//! server with the lowest id that offers it and is allowed to coordinate, and [preferred](Task::is_preferred) servers
-//! come first. If there is none and the task is [essential](Task::is_essential), the coordinator is the live server
-//! with the lowest id that offers it.
+//! server whose offer has the highest [`Rank`] for it, and among those the one with the lowest id.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::offer::{Offer, Offers, OwnOffer, live_members};
+use super::offer::{Offer, Offers, Rank, live_members};
 use super::run::{Run, TASKS};
 use crate::accounts::AccountError;
 use crate::clock::Clock;
@@ -42,7 +41,7 @@ pub trait Task: Send + Sync {
     }
 
     /// Whether servers cannot become ready without the task. A server that is not allowed to coordinate then runs it
-    /// while no other can.
+    /// while no other can, or only it is [preferred](Task::is_preferred).
     #[doc(hidden)]
     fn is_essential(&self) -> bool {
         false
@@ -57,8 +56,8 @@ pub trait Task: Send + Sync {
         self.interval().min(RETRY_INTERVAL_MAX)
     }
 
-    /// Whether this server has something for the task that others may lack. It then takes precedence over those. The
-    /// answer must not change while the server runs.
+    /// Whether this server has something for the task that others may lack. It then takes precedence over those,
+    /// until it stops.
     #[doc(hidden)]
     fn is_preferred(&self) -> bool {
         false
@@ -82,7 +81,7 @@ pub(crate) fn offer_and_run(
     is_allowed: bool,
     tasks: Vec<Arc<dyn Task>>,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let mut offer = OwnOffer { allowed: is_allowed, ..OwnOffer::default() };
+    let mut offer = Offer::new(is_allowed);
     let mut schedules = Vec::new();
     for task in tasks {
         let key = task_key(task.as_ref(), store.zone());
@@ -94,14 +93,13 @@ pub(crate) fn offer_and_run(
             offer.preferred.push(key.clone());
         }
 
-        if is_allowed || task.is_essential() {
+        if offer.rank(&key).is_some() {
             let schedule = Schedule {
                 store: store.clone(),
                 clock: clock.clone(),
                 offers: offers.clone(),
                 task,
                 key,
-                is_allowed,
                 undecided_since: None,
             };
             schedules.push(schedule.run());
@@ -126,8 +124,6 @@ struct Schedule {
     offers: Arc<Offers>,
     task: Arc<dyn Task>,
     key: String,
-    /// Whether this server is allowed to coordinate. If not, the task is essential.
-    is_allowed: bool,
     /// Since when the choice of the coordinator has waited for an offer.
     undecided_since: Option<Instant>,
 }
@@ -205,38 +201,31 @@ impl Schedule {
             return Ok(None);
         }
 
-        // The first run of an essential task can be final, so it must not precede the offer of a preferred server.
-        let awaits_all = !self.is_allowed || (self.task.is_essential() && !self.task.is_preferred());
+        if self.task.is_preferred() {
+            self.offers.prefer(&self.key);
+        }
+        let rank = self.offers.own().and_then(|offer| offer.rank(&self.key));
+
+        // The first run of an essential task can be final, so it must not precede the offer of a better server.
+        let awaits_all = self.task.is_essential() && rank != Some(Rank::HIGHEST);
         let undecided_since = self.undecided_since.take().unwrap_or_else(Instant::now);
         for member in members.iter().filter(|member| member.node != me.node) {
             if self.task.is_zonal() && member.zone != me.zone {
                 continue;
             }
 
-            let has_lower_id = member.node < me.node;
             match self.offers.published_by(member).await? {
-                Some(offer) if self.yields_to(&offer, has_lower_id) => return Ok(None),
+                Some(offer) if (offer.rank(&self.key), Reverse(member.node)) > (rank, Reverse(me.node)) => {
+                    return Ok(None);
+                }
                 // Otherwise all servers that start together would run the task.
-                None if has_lower_id || awaits_all => self.undecided_since = Some(undecided_since),
+                None if member.node < me.node || awaits_all => self.undecided_since = Some(undecided_since),
                 Some(_) | None => {}
             }
         }
 
         let is_undecided = self.undecided_since.is_some_and(|since| since.elapsed() < OFFER_TIMEOUT);
         Ok(if is_undecided { None } else { Some(me.name.clone()) })
-    }
-
-    /// Whether the member that has made this offer takes precedence over this server.
-    fn yields_to(&self, offer: &Offer, has_lower_id: bool) -> bool {
-        if !offer.allowed || !offer.tasks.contains(&self.key) {
-            return !self.is_allowed && has_lower_id && offer.essential.contains(&self.key);
-        }
-        if !self.is_allowed {
-            return true;
-        }
-
-        let is_preferred = offer.preferred.contains(&self.key);
-        if is_preferred == self.task.is_preferred() { has_lower_id } else { is_preferred }
     }
 }
 

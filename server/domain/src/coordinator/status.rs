@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use knot_engine::documents::Scope;
 use knot_node::handle::ServerEngine;
 
-use super::offer::{Offer, Offers, live_members};
+use super::offer::{Offer, Offers, Rank, live_members};
 use super::run::{Run, TASKS};
 use crate::accounts::AccountError;
 use crate::records::store::RecordStore;
@@ -41,17 +41,19 @@ pub struct TaskStatus {
 }
 
 impl Coordination {
-    /// Adds the offer of the named server. The first server that may coordinate a task keeps it, so add the lowest id
-    /// first.
-    fn add_offer(&mut self, server: &str, offer: Offer) {
+    /// Adds the offer of the named server. Call it for the lowest id first. `ranks` has the coordinators' ranks so far.
+    fn add_offer(&mut self, server: &str, offer: &Offer, ranks: &mut BTreeMap<String, Option<Rank>>) {
         if offer.allowed && self.server.is_none() {
             self.server = Some(server.to_owned());
         }
 
-        for key in offer.tasks {
-            let task = self.tasks.entry(key).or_default();
+        for key in &offer.tasks {
+            let task = self.tasks.entry(key.clone()).or_default();
             task.is_configured = true;
-            if offer.allowed && task.server.is_none() {
+
+            let best = ranks.entry(key.clone()).or_default();
+            if offer.rank(key) > *best {
+                *best = offer.rank(key);
                 task.server = Some(server.to_owned());
             }
         }
@@ -80,33 +82,16 @@ pub(crate) async fn coordination(store: &RecordStore, offers: &Offers) -> Result
     let mut status = Coordination { server: None, tasks: BTreeMap::new(), zones_without_backup: BTreeSet::new() };
     let mut zones: BTreeSet<String> = BTreeSet::new();
     let mut undecided_zones = BTreeSet::new();
-    let mut substitutes = Vec::new();
-    let mut preferred = BTreeMap::new();
+    let mut ranks = BTreeMap::new();
     for member in members {
-        let offer = if member.node == me { offers.own().await? } else { offers.published_by(&member).await? };
+        let offer = if member.node == me { offers.own() } else { offers.published_by(&member).await? };
         zones.insert(member.zone.clone());
         if let Some(offer) = offer {
-            substitutes.extend(offer.essential.iter().map(|key| (key.clone(), member.name.clone())));
-            if offer.allowed {
-                for key in &offer.preferred {
-                    preferred.entry(key.clone()).or_insert_with(|| member.name.clone());
-                }
-            }
-            status.add_offer(&member.name, offer);
+            status.add_offer(&member.name, &offer, &mut ranks);
         } else {
             // The server has just started, and its offer may still name a backup.
             undecided_zones.insert(member.zone.clone());
         }
-    }
-
-    // The first server that is preferred for a task takes precedence.
-    for (key, server) in preferred {
-        status.tasks.entry(key).or_default().server = Some(server);
-    }
-
-    // If no server may coordinate an essential task, the one with the lowest id runs it anyway.
-    for (key, server) in substitutes {
-        status.tasks.entry(key).or_default().server.get_or_insert(server);
     }
 
     // At this point, `status` lists only the tasks that are still configured.

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::Source;
 use crate::accounts::AccountError;
 use crate::clock::Clock;
-use crate::coordinator::offer::{self, Offers};
+use crate::coordinator::offer::{self, Offer, Offers};
 use crate::records::store::RecordStore;
 use crate::spaces::admin_tokens;
 use crate::spaces::local::LocalServer;
@@ -41,6 +41,8 @@ pub(super) struct FactsPublisher {
     is_published: bool,
     /// The digest of the admin token, as it was last published.
     token_digest: Option<String>,
+    /// The offer to coordinate, as it was last published.
+    offer: Option<Offer>,
     /// When the sizes were last measured.
     counted_at: Option<Instant>,
 }
@@ -68,6 +70,7 @@ impl FactsPublisher {
             started_at: clock.now(),
             is_published: false,
             token_digest: None,
+            offer: None,
             counted_at: None,
         }
     }
@@ -88,7 +91,9 @@ impl FactsPublisher {
             Some(_) | None => None,
         };
         let has_new_token = token_digest.is_some() && token_digest != self.token_digest;
-        let has_changed = facts != previous || has_new_token || (has_peers && !self.is_stored().await);
+        let offer = self.offers.own();
+        let has_new_offer = self.offer.is_some() && offer != self.offer;
+        let has_changed = facts != previous || has_new_token || has_new_offer || (has_peers && !self.is_stored().await);
         if !has_changed && self.counted_at.is_some_and(|at| at.elapsed() < SIZES_INTERVAL) {
             return Ok(());
         }
@@ -111,6 +116,7 @@ impl FactsPublisher {
             return Ok(());
         }
         self.token_digest = token_digest;
+        self.offer = offer;
         self.is_published = has_peers || self.is_alone;
         self.local.set_facts(&facts);
         Ok(())
@@ -156,7 +162,7 @@ impl FactsPublisher {
         let Some(mut patch) = self.store.patch_for(Scope::Global, self.local.node_id(), facts).await? else {
             return Ok(());
         };
-        if let Some(offer) = self.offers.own().await? {
+        if let Some(offer) = self.offers.own_for_peers().await? {
             patch[offer::FIELD] = json!(offer);
         }
         if let Some(digest) = token_digest {

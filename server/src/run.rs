@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use knot_domain::accounts::Accounts;
+use knot_domain::certificates::AcmeCertificate;
 use knot_domain::coordinator::coordinate;
 use knot_domain::spaces::Spaces;
 use knot_engine::{Address, Corrupt, NodeKey, Seed};
@@ -231,7 +232,8 @@ async fn assemble_and_run(
     if let Some(check) = wiring.origin_check {
         handle.netcheck().set_origin(check);
     }
-    spawn_background_tasks(&settings, &platform, &handle, &accounts, &mut tasks)?;
+    let acme = acme_certificate(&settings, &platform, &accounts)?;
+    spawn_background_tasks(&settings, &platform, &accounts, acme.clone(), &mut tasks);
     let spaces = spaces::start(&settings, &platform, &accounts, &url, wiring.containers, &mut tasks)?;
     let leaf_role = start_leaf_role(&settings, &platform, &spaces, &accounts, &mut tasks);
     let (indexes, indexing) = Indexes::follow(handle.clone(), accounts.documents().collections().clone(), &config.zone);
@@ -245,8 +247,14 @@ async fn assemble_and_run(
         let metrics = split_off_metrics(&mut serving);
         tasks.spawn(serve::serve_boxed(listener, metrics, feeds_max, port_limits, http_stopping.clone()));
     }
-    let http_task =
-        tokio::spawn(serve::serve_boxed(http, serving, settings.max_feeds as usize, port_limits, http_stopping));
+    let accepting = serve::serve_boxed(http, serving, settings.max_feeds as usize, port_limits, http_stopping);
+    let http_task = tokio::spawn(async move {
+        // Early clients wait in the listener's queue, so none of them meets the self-signed certificate.
+        if let Some(acme) = acme {
+            Box::pin(acme.load()).await;
+        }
+        accepting.await;
+    });
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });
 
@@ -274,10 +282,10 @@ fn bytes_per_second(kbps: u32) -> Option<NonZeroU64> {
 fn spawn_background_tasks(
     settings: &Settings,
     platform: &Platform<BoxedNetwork>,
-    handle: &Handle,
     accounts: &Arc<Accounts>,
+    acme: Option<Arc<AcmeCertificate>>,
     tasks: &mut JoinSet<()>,
-) -> Result<(), RunError> {
+) {
     // Boxed tasks have one type, so tokio's code for a task is compiled once.
     tasks.spawn(accounts.clone().follow().boxed());
     tasks.spawn(accounts.clone().keep().boxed());
@@ -287,13 +295,13 @@ fn spawn_background_tasks(
         tasks.spawn(certificate.clone().follow().boxed());
         coordinated.push(certificate);
     }
-    if let Some(certificate) = acme_certificate(settings, platform, accounts)? {
+    if let Some(certificate) = acme {
         tasks.spawn(certificate.clone().follow().boxed());
         coordinated.push(certificate);
     }
     tasks.spawn(coordinate(accounts.clone(), settings.config.coordinator, coordinated).boxed());
 
+    let handle = accounts.handle();
     tasks.spawn(knot_http::web::follow_conflicts(handle.clone()).boxed());
     tasks.spawn(handle.clone().backfill_values().boxed());
-    Ok(())
 }

@@ -313,7 +313,7 @@ async fn run_until_stopped(
     let names = public_names(&reloader.current);
     tasks.spawn(once_serving(running, server_file, reloader, platform.storage.clone(), certificate.clone()));
     if let Some(certificate) = certificate {
-        tasks.spawn(watch_certificate(certificate, names));
+        tasks.spawn(watch_certificate(certificate, names, settings.config.data_dir.clone()));
     }
 
     tokio::select! {

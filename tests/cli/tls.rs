@@ -94,10 +94,17 @@ fn servers_with_certificates_of_an_authority_are_trusted_by_it() {
     wait_for("what is broken is named", RENEWAL_TIMEOUT, || {
         servers[0].log().contains("cannot reload the certificate").then_some(())
     });
-    json_output(&knot(&["ping", "--json", "--config", text(&config)], Some(&ca)));
+    let presented = fingerprint();
 
     authority.sign("all", "127.0.0.1", |params| params.not_before = SystemTime::now().add(DAYS).into());
     wait_for("an early one is named", RENEWAL_TIMEOUT, || servers[0].log().contains("is not valid yet").then_some(()));
+    assert_eq!(fingerprint(), presented, "an early one is not presented");
+    // The CLI knows the certificate that the server presents, although its file has changed.
+    json_output(&knot(&["ping", "--json", "--config", text(&config)], None));
+    assert!(!servers[0].log().contains("another authority"));
+
+    Authority::new(dir.path(), "other").sign("all", "127.0.0.1", |_| {});
+    wait_for("a new authority is named", RENEWAL_TIMEOUT, || servers[0].log().find("another authority"));
 }
 
 /// The smallest set-ups for `wss://` peers and for a leaf, without any file of certificates.

@@ -154,11 +154,11 @@ fn a_standalone_server_renews_and_keeps_its_certificate_while_the_authority_is_d
     let second = wait_for("its renewal", TIMEOUT, || pebble.verified_serial(&server).filter(|serial| *serial != first));
     drop(running);
 
-    // A ready server presents the certificate at once.
+    // The first client gets the certificate, although it lacks a name that is new.
     server.stop();
+    server.configure(|setup| setup.tls = Some(pebble.settings().replace("names = [", "names = ['new.test', ")));
     server.spawn();
-    status(&server);
-    assert_eq!(pebble.presented_serial(&server), Some(second.clone()));
+    assert_eq!(wait_for("the server listens", TIMEOUT, || pebble.presented_serial(&server)), second);
 
     let message = wait_for("the failed renewal is a finding", TIMEOUT, || failure(&server));
     assert!(message.contains("the present certificate ends at"), "{message}");

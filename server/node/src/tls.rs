@@ -5,6 +5,7 @@ mod bundle;
 mod certificate;
 mod condition;
 mod exact;
+mod files;
 mod peers;
 mod settings;
 mod trusted;
@@ -47,6 +48,9 @@ use crate::storage::write_private;
 pub const CERT_FILE: &str = "cert.pem";
 /// The private key of [`CERT_FILE`], in the same folder.
 pub const KEY_FILE: &str = "key.pem";
+/// A copy of the operator's certificate that the server presents. Its `cert_file` may already hold the next one.
+#[doc(hidden)]
+pub const PRESENTED_FILE: &str = "presented.pem";
 /// Begins the name of every certificate that a server has signed for itself.
 const SELF_SIGNED_NAME: &str = "knot self-signed";
 
@@ -80,6 +84,15 @@ pub enum TlsError {
         /// Why rustls rejected them.
         source: rustls::Error,
     },
+    /// The certificate has expired or is not valid yet, whereas the one that it would replace is valid.
+    #[error("{} {reason}", cert.display())]
+    #[non_exhaustive]
+    Dates {
+        /// The file of the certificate chain.
+        cert: PathBuf,
+        /// Which of the two it is, in words.
+        reason: &'static str,
+    },
     /// Generating a key or signing a certificate failed.
     #[error("cannot generate a certificate: {0}")]
     Make(#[from] rcgen::Error),
@@ -111,7 +124,7 @@ pub fn server_tls(tls: &TlsConfig, data_dir: &Path, names: &[String]) -> Result<
         }
     };
 
-    let certificate = Certificate::read(cert_file, key_file)?;
+    let certificate = Certificate::read(cert_file, key_file, *tls != TlsConfig::SelfSigned)?;
     Ok(ServerTls { config: certificate.server_config()?, certificate })
 }
 

@@ -1,21 +1,16 @@
 //! The TLS certificate of the API: sets it up, reloads it, and warns if clients would reject it.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use knot_node::tls::{self, Certificate, Condition, Identity, Problem, ServerTls, Supplier, TlsError, WARNED_BEFORE};
-use rustls::client::verify_server_name;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::server::ParsedCertificate;
 
 use super::{LOG_TARGET, url_host, wall};
 use crate::config::{self, Config, Settings};
 
 const CERTIFICATE_POLL: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
-/// A new certificate may seem to start this much later than now, if its issuer's clock is ahead.
-const CLOCK_ERROR_S: u64 = 60;
 
 /// Warns if clients would reject the certificate. A self-signed one covers the address of the first start, which
 /// changes in containers.
@@ -32,18 +27,12 @@ pub(super) fn warn_on_name_mismatch(certificate: &Certificate, url: &str) {
 
 /// Whether the certificate is valid for the host of `url`. Returns `None` if either cannot be parsed.
 pub(crate) fn covers(certificate: &Certificate, url: &str) -> Option<bool> {
-    covers_name(certificate, &url_host(url)?)
+    certificate.covers(&url_host(url)?)
 }
 
 /// The first of the configured `names` for which the certificate is not valid.
 pub(crate) fn uncovered_name<'a>(certificate: &Certificate, names: &'a [String]) -> Option<&'a String> {
-    names.iter().find(|name| covers_name(certificate, name) == Some(false))
-}
-
-fn covers_name(certificate: &Certificate, name: &str) -> Option<bool> {
-    let own = CertificateDer::from_pem_file(certificate.file()).ok()?;
-    let parsed = ParsedCertificate::try_from(&own).ok()?;
-    Some(verify_server_name(&parsed, &tls::sample_name(name)?).is_ok())
+    names.iter().find(|name| certificate.covers(name) == Some(false))
 }
 
 /// Lets the server vouch for its certificate to peers and leaves. A leaf has neither.
@@ -67,10 +56,11 @@ pub(super) fn public_names(settings: &Settings) -> Vec<String> {
 }
 
 /// Reloads changed files, reports a renewed certificate that clients would refuse, and warns daily before expiry.
-pub(super) async fn watch_certificate(certificate: Arc<Certificate>, mut names: Vec<String>) {
+pub(super) async fn watch_certificate(certificate: Arc<Certificate>, mut names: Vec<String>, data_dir: PathBuf) {
     // The start warns of the other names. A proxy or ACME may have the certificate for them.
-    names.retain(|name| covers_name(&certificate, name) == Some(true));
+    names.retain(|name| certificate.covers(name) == Some(true));
 
+    record_presented(&certificate, &data_dir);
     let mut ticks = tokio::time::interval(CERTIFICATE_POLL);
     let mut warned: Option<tokio::time::Instant> = None;
     loop {
@@ -79,13 +69,14 @@ pub(super) async fn watch_certificate(certificate: Arc<Certificate>, mut names: 
             Ok(None) => {}
             Ok(Some(Identity { fingerprint, .. })) => {
                 warned = None;
+                record_presented(&certificate, &data_dir);
                 tracing::info!(target: LOG_TARGET, certificate = %certificate.file().display(), fingerprint, "reloaded the certificate");
             }
             Err(error) => tracing::error!(target: LOG_TARGET, "cannot reload the certificate: {error}"),
         }
 
         let now_s = u64::try_from(wall().0 / 1_000).unwrap_or_default();
-        let problem = tokio::task::block_in_place(|| find_problem(&certificate, &names, now_s));
+        let problem = find_problem(&certificate, &names, now_s);
         if certificate.report(Supplier::Renewal, Condition { awaited: None, problem: problem.clone() })
             && let Some(Problem { message, .. }) = problem
         {
@@ -100,10 +91,17 @@ pub(super) async fn watch_certificate(certificate: Arc<Certificate>, mut names: 
     }
 }
 
+fn record_presented(certificate: &Certificate, data_dir: &Path) {
+    // Without the copy, as on a full disk, commands still trust what `cert_file` holds.
+    if let Err(error) = tokio::task::block_in_place(|| certificate.record_presented(data_dir)) {
+        tracing::debug!(target: LOG_TARGET, %error, "cannot record the presented certificate");
+    }
+}
+
 fn find_problem(certificate: &Certificate, names: &[String], now_s: u64) -> Option<Problem> {
     let reason = match uncovered_name(certificate, names) {
         Some(name) => format!("no longer covers {name}"),
-        None if certificate.starts_s() > Some(now_s + CLOCK_ERROR_S) => "is not valid yet".to_owned(),
+        None if certificate.is_early(now_s) => "is not valid yet".to_owned(),
         None => return None,
     };
     Some(Problem {

@@ -133,6 +133,12 @@ impl AcmeCertificate {
         }
     }
 
+    /// Presents the certificate that this server has stored. Call it before the server accepts connections.
+    pub async fn load(&self) {
+        // `follow` repeats this, and logs the error.
+        let _ = self.refresh().await;
+    }
+
     /// Presents the latest certificate, and answers challenges. Runs on every server.
     pub async fn follow(self: Arc<Self>) {
         let mut log = RefreshLog::new("the certificate from ACME");
@@ -140,7 +146,7 @@ impl AcmeCertificate {
             let refreshed = self.refresh().await;
             log.record(&refreshed);
 
-            // Readiness cannot wait for the first order, because a load balancer sends its challenge to a ready server.
+            // Readiness cannot wait for an order, because a load balancer sends its challenge only to a ready server.
             let has_looked = refreshed.is_ok() && completeness.has_met_cluster();
             let condition = self.known.lock().await.condition(has_looked, unix_seconds(&self.clock));
             self.served.report(Supplier::Acme, condition);
@@ -163,16 +169,7 @@ impl AcmeCertificate {
             known.challenges = challenges;
         }
         if vault != known.vault {
-            let certificates = vault.bundles(&self.handle).await?.into_iter().filter_map(Candidate::new);
-            let issued = |certificate: Candidate| Issued {
-                is_wanted: vault.has_own(&certificate.bundle),
-                has_names: certificate.bundle.uncovered(&self.names).is_empty(),
-                certificate,
-            };
-            known.stored = certificates.map(issued).collect();
-            known.stored.sort_by(|one, other| one.rank().cmp(&other.rank()));
-            // A certificate has one copy for each cluster key.
-            known.stored.dedup_by(|one, other| one.rank() == other.rank());
+            known.stored = self.decrypt(&vault).await?;
             known.vault = vault;
             self.present_best(known);
         }
@@ -184,6 +181,21 @@ impl AcmeCertificate {
             known.vault.store(&self.handle, &current.certificate.bundle, Source::Cluster).await?;
         }
         Ok(known.current.clone())
+    }
+
+    /// The certificates in the vault that this server can decrypt, the best last.
+    async fn decrypt(&self, vault: &Vault) -> Result<Vec<Issued>, AccountError> {
+        let mut stored = Vec::new();
+        for certificate in vault.bundles(&self.handle).await?.into_iter().filter_map(Candidate::new) {
+            let is_wanted = vault.has_own(&certificate.bundle);
+            let has_names = certificate.bundle.uncovered(&self.names).is_empty();
+            stored.push(Issued { certificate, is_wanted, has_names });
+        }
+
+        stored.sort_by(|one, other| one.rank().cmp(&other.rank()));
+        // A certificate has one copy for each cluster key.
+        stored.dedup_by(|one, other| one.rank() == other.rank());
+        Ok(stored)
     }
 
     fn present_best(&self, known: &mut KnownRecords) {

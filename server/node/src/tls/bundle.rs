@@ -180,7 +180,7 @@ pub fn sample_name(name: &str) -> Option<ServerName<'static>> {
     ServerName::try_from(instance).ok()
 }
 
-fn encode_pem(der: &CertificateDer<'_>) -> String {
+pub(super) fn encode_pem(der: &CertificateDer<'_>) -> String {
     let lines: Vec<String> = der.chunks(PEM_LINE_BYTES).map(|line| BASE64.encode(line)).collect();
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }

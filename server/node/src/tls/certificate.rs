@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use knot_engine::seal::KeyRing;
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::UnixTime;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use x509_cert::der::Decode;
 
 use super::acme::{ByName, CHALLENGE_PROTOCOL, challenge_certificate};
+use super::bundle::encode_pem;
 use super::condition::{Condition, Problem, Supplier};
+use super::files::{Loaded, PemFiles};
 use super::voucher::{ClusterPin, VoucherKeys};
-use super::{Bundle, TlsError, certificates, fingerprint, pem_error, provider};
+use super::{Bundle, PRESENTED_FILE, TlsError, provider, write_pem};
 
 /// How long before a certificate expires the warnings begin.
 pub const WARNED_BEFORE: Duration = Duration::from_secs(14 * 24 * 3_600);
@@ -26,6 +26,8 @@ pub const WARNED_BEFORE: Duration = Duration::from_secs(14 * 24 * 3_600);
 pub struct Certificate {
     cert: PathBuf,
     key: PathBuf,
+    /// Whether an operator replaces the files. Otherwise the server does, and has checked them.
+    is_operators: bool,
     current: RwLock<Loaded>,
     reloading: Mutex<()>,
     voucher_keys: RwLock<VoucherKeys>,
@@ -33,15 +35,6 @@ pub struct Certificate {
     ordered: RwLock<ByName>,
     challenges: RwLock<ByName>,
     conditions: RwLock<BTreeMap<Supplier, Condition>>,
-}
-
-/// The certificate in use.
-#[derive(Clone)]
-struct Loaded {
-    certified: Arc<CertifiedKey>,
-    identity: Identity,
-    /// A hash of the chain and the key. Times and sizes of files would miss some changes, such as a new owner.
-    hash: blake3::Hash,
 }
 
 /// What an operator needs to recognize a certificate and renew it in time.
@@ -63,11 +56,12 @@ impl fmt::Debug for Certificate {
 }
 
 impl Certificate {
-    pub(super) fn read(cert: PathBuf, key: PathBuf) -> Result<Arc<Self>, TlsError> {
+    pub(super) fn read(cert: PathBuf, key: PathBuf, is_operators: bool) -> Result<Arc<Self>, TlsError> {
         let loaded = PemFiles::read(&cert, &key)?.load()?;
         Ok(Arc::new(Self {
             cert,
             key,
+            is_operators,
             current: RwLock::new(loaded),
             reloading: Mutex::default(),
             voucher_keys: RwLock::default(),
@@ -89,21 +83,42 @@ impl Certificate {
         self.current().identity
     }
 
-    /// The start of the validity of the certificate in use, in Unix time.
+    /// Whether the certificate in use is not valid yet at the Unix time `now_s`.
     #[doc(hidden)]
     #[must_use]
-    pub fn starts_s(&self) -> Option<u64> {
-        let own = x509_cert::Certificate::from_der(self.current().certified.cert.first()?).ok()?;
-        Some(own.tbs_certificate().validity().not_before.to_unix_duration().as_secs())
+    pub fn is_early(&self, now_s: u64) -> bool {
+        self.current().is_early(now_s)
+    }
+
+    /// Whether the certificate in use is valid for this name or address. Returns `None` if either cannot be parsed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn covers(&self, name: &str) -> Option<bool> {
+        self.current().covers(name)
+    }
+
+    /// Brings [`PRESENTED_FILE`] up to date, by which commands on this machine recognize the server.
+    #[doc(hidden)]
+    pub fn record_presented(&self, data_dir: &Path) -> Result<(), TlsError> {
+        let path = data_dir.join(PRESENTED_FILE);
+        match self.current().certified.cert.first() {
+            Some(own) if self.is_operators => write_pem(&path, &encode_pem(own)),
+            Some(_) | None => {
+                // It exists only if the server had files earlier.
+                let _ = std::fs::remove_file(path);
+                Ok(())
+            }
+        }
     }
 
     /// Reloads the files, and returns the identity if it is a new one. While they are invalid, the old certificate
-    /// stays in use, and only the first call with each error fails.
+    /// stays in use, and only the first call with each error fails. A valid certificate also stays in use while the
+    /// new one has expired, or is not valid yet.
     pub fn renew(&self) -> Result<Option<Identity>, TlsError> {
         let outcome = self.reload();
         let problem = outcome.as_ref().err().map(|error| Problem {
             message: format!("cannot reload the certificate: {error}"),
-            remedy: "repair the files; the server presents the earlier certificate meanwhile, but cannot restart",
+            remedy: "repair the files; the server presents the earlier certificate meanwhile, so do not restart it",
         });
 
         let is_news = self.report(Supplier::Files, Condition { awaited: None, problem });
@@ -200,9 +215,29 @@ impl Certificate {
         }
 
         let loaded = files.load()?;
+        if self.is_operators {
+            self.check_successor(&before, &loaded)?;
+        }
+
         let identity = loaded.identity.clone();
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = loaded;
         Ok(if identity == before.identity { None } else { Some(identity) })
+    }
+
+    /// Refuses a certificate that would end a working service, and warns if clients must trust another authority.
+    fn check_successor(&self, before: &Loaded, next: &Loaded) -> Result<(), TlsError> {
+        let now_s = UnixTime::now().as_secs();
+        if let Some(reason) = next.fault_of_dates(now_s)
+            && before.fault_of_dates(now_s).is_none()
+        {
+            return Err(TlsError::Dates { cert: self.cert.clone(), reason });
+        }
+
+        if !next.has_authority_of(before) {
+            let certificate = self.cert.display();
+            tracing::warn!(%certificate, "the new certificate has another authority, which clients must trust");
+        }
+        Ok(())
     }
 }
 
@@ -237,46 +272,6 @@ impl ResolvesServerCert for Resolver {
     }
 }
 
-/// The contents of the two files, which need not match.
-struct PemFiles<'a> {
-    cert: &'a Path,
-    key: &'a Path,
-    chain: Vec<CertificateDer<'static>>,
-    private: PrivateKeyDer<'static>,
-}
-
-impl<'a> PemFiles<'a> {
-    fn read(cert: &'a Path, key: &'a Path) -> Result<Self, TlsError> {
-        let chain = certificates(cert)?;
-        let private = PrivateKeyDer::from_pem_file(key).map_err(|error| pem_error(error, key, "private key"))?;
-        Ok(Self { cert, key, chain, private })
-    }
-
-    fn hash(&self) -> blake3::Hash {
-        let mut hasher = blake3::Hasher::new();
-        for certificate in &self.chain {
-            hasher.update(certificate);
-        }
-        hasher.update(self.private.secret_der()).finalize()
-    }
-
-    fn load(self) -> Result<Loaded, TlsError> {
-        let hash = self.hash();
-        let own = self.chain.first();
-        let identity = Identity {
-            fingerprint: own.map(fingerprint).unwrap_or_default(),
-            expires_s: own.and_then(|own| {
-                let parsed = x509_cert::Certificate::from_der(own).ok()?;
-                Some(parsed.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
-            }),
-        };
-
-        let certified = CertifiedKey::from_der(self.chain, self.private, &provider())
-            .map_err(|source| TlsError::Pair { cert: self.cert.to_owned(), key: self.key.to_owned(), source })?;
-        Ok(Loaded { certified: Arc::new(certified), identity, hash })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -297,7 +292,7 @@ mod tests {
     fn only_valid_certificates_are_reloaded() {
         let dir = tempfile::tempdir().unwrap();
         let (cert, key) = write(dir.path(), 2030);
-        let shown = Certificate::read(cert.clone(), key.clone()).unwrap();
+        let shown = Certificate::read(cert.clone(), key.clone(), true).unwrap();
         let first = shown.identity();
         assert_eq!(first.expires_s, Some(1_893_456_000), "the first of January of 2030");
         assert_eq!(shown.renew().unwrap(), None);
@@ -318,7 +313,7 @@ mod tests {
     fn a_file_that_becomes_usable_is_loaded_whatever_its_time_and_size() {
         let dir = tempfile::tempdir().unwrap();
         let (cert, key) = write(dir.path(), 2030);
-        let shown = Certificate::read(cert, key.clone()).unwrap();
+        let shown = Certificate::read(cert, key.clone(), true).unwrap();
 
         write(dir.path(), 2031);
         let usable = fs::read(&key).unwrap();
@@ -332,6 +327,21 @@ mod tests {
         write_key(&usable);
         assert_eq!(shown.renew().unwrap().unwrap().expires_s, Some(1_924_992_000), "the first of January of 2031");
         assert_eq!(shown.condition(), Condition::default());
+    }
+
+    #[test]
+    fn an_expired_certificate_replaces_only_another_expired_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (cert, key) = write(dir.path(), 2020);
+        let shown = Certificate::read(cert, key, true).unwrap();
+        write(dir.path(), 2021);
+        assert!(shown.renew().unwrap().is_some());
+
+        write(dir.path(), 2100);
+        let valid = shown.renew().unwrap().unwrap();
+        write(dir.path(), 2022);
+        assert!(shown.renew().unwrap_err().to_string().ends_with("cert.pem has expired"));
+        assert_eq!(shown.identity(), valid);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use knot_node::storage::{ADMIN_TOKEN_FILE, NODE_KEY_FILE};
-use knot_node::tls::{CERT_FILE, is_stream};
+use knot_node::tls::{CERT_FILE, PRESENTED_FILE, is_stream};
 
 use super::error::ClientError;
 use crate::cli::connect::{Endpoint, LocalRouting};
@@ -59,9 +59,9 @@ impl ClientArgs {
         }
 
         let mut trusted: Vec<PathBuf> = self.cacert.iter().cloned().collect();
-        let own = local.data_dir.join(CERT_FILE);
-        if endpoints.iter().any(|endpoint| endpoint.tls) && own.is_file() {
-            trusted.push(own);
+        if endpoints.iter().any(|endpoint| endpoint.tls) {
+            let own = [CERT_FILE, PRESENTED_FILE].map(|name| local.data_dir.join(name));
+            trusted.extend(own.into_iter().filter(|file| file.is_file()));
         }
         Ok(LocalRouting { endpoints, trusted })
     }

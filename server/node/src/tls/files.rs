@@ -1,0 +1,102 @@
+//! Reads a certificate chain and its key from their files.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::client::verify_server_name;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
+use x509_cert::der::Decode;
+
+use super::{Identity, TlsError, certificates, fingerprint, pem_error, provider, sample_name};
+
+/// A new certificate may seem to start this much later than now, if its issuer's clock is ahead.
+const CLOCK_ERROR_S: u64 = 60;
+
+/// The contents of the two files, which need not match.
+pub(super) struct PemFiles<'a> {
+    cert: &'a Path,
+    key: &'a Path,
+    chain: Vec<CertificateDer<'static>>,
+    private: PrivateKeyDer<'static>,
+}
+
+/// A chain with its matching key.
+#[derive(Clone)]
+pub(super) struct Loaded {
+    pub(super) certified: Arc<CertifiedKey>,
+    pub(super) identity: Identity,
+    /// A hash of the chain and the key. Times and sizes of files would miss some changes, such as a new owner.
+    pub(super) hash: blake3::Hash,
+    /// In Unix time. `None` if the certificate cannot be parsed.
+    validity_s: Option<RangeInclusive<u64>>,
+}
+
+impl<'a> PemFiles<'a> {
+    pub(super) fn read(cert: &'a Path, key: &'a Path) -> Result<Self, TlsError> {
+        let chain = certificates(cert)?;
+        let private = PrivateKeyDer::from_pem_file(key).map_err(|error| pem_error(error, key, "private key"))?;
+        Ok(Self { cert, key, chain, private })
+    }
+
+    pub(super) fn hash(&self) -> blake3::Hash {
+        let mut hasher = blake3::Hasher::new();
+        for certificate in &self.chain {
+            hasher.update(certificate);
+        }
+        hasher.update(self.private.secret_der()).finalize()
+    }
+
+    pub(super) fn load(self) -> Result<Loaded, TlsError> {
+        let hash = self.hash();
+        let own = self.chain.first();
+        let validity_s = own.and_then(|own| x509_cert::Certificate::from_der(own).ok()).map(|parsed| {
+            let validity = parsed.tbs_certificate().validity();
+            validity.not_before.to_unix_duration().as_secs()..=validity.not_after.to_unix_duration().as_secs()
+        });
+        let identity = Identity {
+            fingerprint: own.map(fingerprint).unwrap_or_default(),
+            expires_s: validity_s.as_ref().map(|validity| *validity.end()),
+        };
+
+        let certified = CertifiedKey::from_der(self.chain, self.private, &provider())
+            .map_err(|source| TlsError::Pair { cert: self.cert.to_owned(), key: self.key.to_owned(), source })?;
+        Ok(Loaded { certified: Arc::new(certified), identity, hash, validity_s })
+    }
+}
+
+impl Loaded {
+    pub(super) fn is_early(&self, now_s: u64) -> bool {
+        self.validity_s.as_ref().is_some_and(|validity| *validity.start() > now_s + CLOCK_ERROR_S)
+    }
+
+    /// Why clients refuse the certificate at this Unix time, whatever name they ask for.
+    pub(super) fn fault_of_dates(&self, now_s: u64) -> Option<&'static str> {
+        if self.is_early(now_s) {
+            return Some("is not valid yet");
+        }
+        (*self.validity_s.as_ref()?.end() < now_s).then_some("has expired")
+    }
+
+    /// Returns `None` if the name or the certificate cannot be parsed.
+    pub(super) fn covers(&self, name: &str) -> Option<bool> {
+        let parsed = ParsedCertificate::try_from(self.certified.cert.first()?).ok()?;
+        Some(verify_server_name(&parsed, &sample_name(name)?).is_ok())
+    }
+
+    /// Whether the two chains lead to an authority of the same name. A public authority alternates between several
+    /// intermediates, so only the end of a chain counts.
+    pub(super) fn has_authority_of(&self, other: &Self) -> bool {
+        let last = |loaded: &Self| x509_cert::Certificate::from_der(loaded.certified.cert.last()?).ok();
+        let (Some(one), Some(other)) = (last(self), last(other)) else { return false };
+        let (one, other) = (one.tbs_certificate(), other.tbs_certificate());
+
+        // A root, or a self-signed certificate, is itself what clients trust. With a new key, its name means nothing.
+        let are_roots = one.issuer() == one.subject() && other.issuer() == other.subject();
+        one.issuer() == other.issuer()
+            && (!are_roots || one.subject_public_key_info() == other.subject_public_key_info())
+    }
+}

@@ -5,6 +5,7 @@ The rules of failover, retries, causal tokens and feeds exist once, as coroutine
 """
 
 from ._blocking import Client, Collection, Feed
+from ._bulk import ImportOptions
 from ._client import AsyncClient
 from ._collection import AsyncCollection
 from ._conditions import Field, all_of, any_of, field
@@ -31,6 +32,7 @@ __all__ = [
     "FailedRecord",
     "Feed",
     "Field",
+    "ImportOptions",
     "Imported",
     "Interrupted",
     "KnotError",

@@ -133,3 +133,4 @@ class Collection:
     count = _blocking(AsyncCollection.count, _run)
     changes = _blocking(AsyncCollection.changes, _open_feed)
     import_documents = _blocking(AsyncCollection.import_documents, _run)
+    import_text = _blocking(AsyncCollection.import_text, _run)

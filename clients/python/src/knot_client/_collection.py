@@ -1,12 +1,13 @@
 """Reads, writes, lists and follows the documents of one collection."""
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from typing import Any, Literal, Unpack
+from typing import Any, Unpack
 
-from ._bulk import Record, import_records
+from ._bulk import Import, ImportOptions, Record
 from ._errors import KnotError
 from ._failover import Route
 from ._feed import RECONNECTS_MAX, SILENCE_SECONDS, AsyncFeed
+from ._json import encode_text
 from ._list import (
     PAGE_DOCUMENTS_MAX,
     FieldList,
@@ -18,7 +19,7 @@ from ._list import (
     list_query,
     split_keys,
 )
-from ._request import Duration, Parameter, Request, bare_etag, segment, to_seconds, ttl_parameter
+from ._request import Duration, Parameter, Request, bare_etag, segment, to_seconds
 from ._results import Document, Imported, Page, Written, decode_conflicts
 from ._transport import Response
 from ._write import (
@@ -26,11 +27,9 @@ from ._write import (
     JSON_PATCH,
     MERGE_PATCH,
     PUT,
-    REPLICAS_TIMEOUT_SECONDS,
     EditOptions,
     WriteOptions,
     decode_written,
-    replicas_query,
     write_request,
 )
 
@@ -156,26 +155,25 @@ class AsyncCollection:
         return feed
 
     async def import_documents(
-        self,
-        documents: Mapping[str, Mapping[str, Any] | None] | Iterable[Record],
-        *,
-        mode: Literal["replace", "create", "merge"] = "replace",
-        ttl: Duration | str | None = None,
-        replicas: int | None = None,
-        replicas_timeout: Duration = REPLICAS_TIMEOUT_SECONDS,
-        dry_run: bool = False,
+        self, documents: Mapping[str, Mapping[str, Any] | None] | Iterable[Record], **options: Unpack[ImportOptions]
     ) -> Imported:
         """Writes many documents, given by key or as pairs of a key and a value. The value `None` deletes a document.
 
-        `mode` says what happens to an existing document: it is replaced, left as it is, or patched. Each record
-        succeeds or fails by itself, so check `failed`. If the call fails, its earlier records stay written.
+        Each record succeeds or fails by itself, so check `failed`. The client reads the pairs as it sends them, in
+        several requests. If the call fails, the records of its earlier requests stay written.
         """
-        query, wait_seconds = replicas_query(replicas, replicas_timeout)
-        query |= {"mode": mode, "ttl": ttl_parameter(ttl), "dry_run": dry_run, "errors_only": True}
-        headers = {"content-type": "application/x-ndjson"}
-        request = Request("POST", self._path, query, headers, extra_wait_seconds=wait_seconds)
         records = documents.items() if isinstance(documents, Mapping) else documents
-        return await import_records(self._route, request, records)
+        return await Import(self._route, self._path, None, **options).send_records(records)
+
+    async def import_text(
+        self, text: str | bytes, *, key: str | None = None, **options: Unpack[ImportOptions]
+    ) -> Imported:
+        """Writes the records of a file in JSON Lines, JSON or CSV, with one request. Check `failed` in the result.
+
+        `key` names the field that holds the key, such as `owner.email`. By default, it is `key`, `id` or `_id`.
+        """
+        content = text if isinstance(text, bytes) else encode_text(text)
+        return await Import(self._route, self._path, key, **options).send_file(content)
 
     async def _write(self, key: str, content_type: str | None, value: object, options: WriteOptions) -> Written:
         return await self._route.json(write_request(self._path_of(key), content_type, value, **options), decode_written)

@@ -78,9 +78,10 @@ class Written:
 class FailedRecord:
     """A record of an import that the server has refused."""
 
-    index: int
-    """The record's position in the input, from 0."""
-    key: str
+    line: int
+    """The line on which the record begins, or its position among the documents. Both count from 1."""
+    key: str | None
+    """It is `None` if the record has no valid key."""
     status: int
     """The HTTP status of the same write as a single request."""
     error: str

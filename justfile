@@ -39,6 +39,10 @@ api:
 client:
     .ci/run client
 
+# Lint and test the Python client and its manual; KNOT_BIN and KNOT_SIM_BINARY together skip the build
+python:
+    .ci/run python
+
 # Everything quick
 check: lint
     .ci/run fmt docs deny

@@ -182,3 +182,8 @@ install_client_tools() {
   install_python "$tools/clients" .ci/api/clients/requirements.txt
   install_npm "$tools/clients" .ci/api/clients
 }
+
+# What the Python client needs to be checked, built and tested.
+install_python_client_tools() {
+  install_python "$tools/python" clients/python/tests/requirements.txt
+}

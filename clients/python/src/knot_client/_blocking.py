@@ -29,8 +29,8 @@ class Client(BaseClient):
         return _run(self._call(method, path, body))
 
     def close(self) -> None:
-        """Closes the connections. Later calls fail with `closed`."""
-        _run(self._close())
+        """Closes the connections, and ends the feeds. Later calls fail with `closed`."""
+        _run(self._route.cluster.close())
 
     def __enter__(self) -> Self:
         return self

@@ -89,10 +89,6 @@ class BaseClient:
         content = None if body is None else encode_text(encode_json(body))
         return await self._route.json(Request(method, path, headers=headers, body=content), lambda answer, _: answer)
 
-    async def _close(self) -> None:
-        self._route.cluster.is_closed = True
-        await self._route.cluster.transport.close()
-
 
 class AsyncClient(BaseClient):
     """A client for asyncio or Trio. The tasks of one event loop may share it. Close it, or use `async with`."""
@@ -108,8 +104,8 @@ class AsyncClient(BaseClient):
         return await self._call(method, path, body)
 
     async def aclose(self) -> None:
-        """Closes the connections. Later calls fail with `closed`."""
-        await self._close()
+        """Closes the connections, and ends the feeds. Later calls fail with `closed`."""
+        await self._route.cluster.close()
 
     async def __aenter__(self) -> Self:
         return self

@@ -95,10 +95,11 @@ class EventParser:
             self._line.clear()
             if line:
                 self._on_line(line)
-            elif self._event.name:
+                continue
+
+            if self._event.name:
                 events.append(self._event)
-            if not line:
-                self._event = ServerEvent()
+            self._event = ServerEvent()
         self._line += rest
         return events
 

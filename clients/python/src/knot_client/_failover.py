@@ -51,7 +51,15 @@ class Cluster:
     timeout_seconds: float
     transport: Transport
     ledger: Ledger
+    feed_responses: set[Response] = field(default_factory=set)
+    """The connection of each open feed."""
     is_closed: bool = False
+
+    async def close(self) -> None:
+        self.is_closed = True
+        for response in self.feed_responses.copy():
+            response.interrupt()
+        await self.transport.close()
 
 
 class Route:

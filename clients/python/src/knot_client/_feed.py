@@ -60,7 +60,8 @@ class AsyncFeed:
         if not self._is_reading:
             await self._disconnect()
         elif connection:
-            connection[0].interrupt()
+            response, _ = connection
+            response.interrupt()
 
     async def __aenter__(self) -> Self:
         return self
@@ -74,7 +75,7 @@ class AsyncFeed:
     async def __anext__(self) -> Event:
         self._is_reading = True
         try:
-            while not self._is_closed:
+            while not self._has_ended():
                 if event := await self._advance():
                     return event
         except BaseException:
@@ -83,7 +84,7 @@ class AsyncFeed:
             raise
         finally:
             self._is_reading = False
-            if self._is_closed:
+            if self._has_ended():
                 await self._disconnect()
         raise StopAsyncIteration
 
@@ -98,6 +99,9 @@ class AsyncFeed:
         except BaseException:
             await self._disconnect()
             raise
+
+    def _has_ended(self) -> bool:
+        return self._is_closed or self._route.cluster.is_closed
 
     async def _advance(self) -> Event | None:
         """Takes one step: it decodes an event, reads from the connection, or reconnects."""
@@ -121,7 +125,7 @@ class AsyncFeed:
 
     async def _on_failure(self, error: KnotError) -> Interrupted | None:
         await self._disconnect()
-        if self._is_closed:
+        if self._has_ended():
             return None
         if error.kind not in ("unavailable", "behind") or self._interruptions >= self._reconnects_max:
             self._is_closed = True
@@ -141,6 +145,7 @@ class AsyncFeed:
         request = replace(self._request, query={**self._request.query, "since": self._position})
         response = await self._route.send(request, _ensure_events)
         response.limit_silence(self._silence_seconds)
+        self._route.cluster.feed_responses.add(response)
         self._connection = (response, EventParser(response.server))
 
     async def _receive(self) -> None:
@@ -155,7 +160,9 @@ class AsyncFeed:
         connection, self._connection = self._connection, None
         self._received.clear()
         if connection:
-            await connection[0].close()
+            response, _ = connection
+            self._route.cluster.feed_responses.discard(response)
+            await response.close()
 
 
 async def _ensure_events(response: Response) -> Response:

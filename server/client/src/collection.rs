@@ -264,7 +264,8 @@ fn query_for_next_keys(keys: &mut Peekable<btree_set::IntoIter<String>>) -> List
 
 /// Whether `error` shows that a document is missing or deleted.
 fn proves_absence(error: &Error) -> bool {
-    // A 404 without a body of ours comes from a proxy, and says nothing about the document.
-    let is_from_server = error.response().is_some_and(|response| response.body.is_some());
+    // A 404 from a proxy says nothing about the document. The JSON of many gateways also has `error`, but no `hint`.
+    let body = error.response().and_then(|response| response.body.as_ref());
+    let is_from_server = body.is_some_and(|body| !body.hint.is_empty());
     is_from_server && matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Deleted)
 }

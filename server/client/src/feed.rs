@@ -46,9 +46,16 @@ impl<T: DeserializeOwned + Send + 'static> ChangeFeed<T> {
         // A position is valid on one server, so the feed must not follow the failovers of other calls.
         let client = client.with_own_choice();
         let connection = Some(connect(&client, query).await?);
-        let follower = Follower { client, query: query.clone(), connection, reconnects: 0, has_ended: false };
+        let mut follower = Follower { client, query: query.clone(), connection, reconnects: 0, has_ended: false };
 
-        let steps = stream::unfold(follower, |mut follower| async move {
+        // Reconnecting with `now` would skip changes, so the feed is open only once it has a real position.
+        let mut first = None;
+        while first.is_none() && follower.query.since.as_deref() == Some("now") {
+            first = follower.receive().await?;
+        }
+        let first = first.map(|event| Step { item: Ok(event), position: follower.query.since.clone() });
+
+        let rest = stream::unfold(follower, |mut follower| async move {
             if follower.has_ended {
                 return None;
             }
@@ -56,6 +63,7 @@ impl<T: DeserializeOwned + Send + 'static> ChangeFeed<T> {
             let position = follower.query.since.clone();
             Some((Step { item, position }, follower))
         });
+        let steps = futures_util::StreamExt::chain(stream::iter(first), rest);
         Ok(Self { steps: Box::pin(futures_util::StreamExt::fuse(steps)), position: query.since.clone() })
     }
 }

@@ -3,6 +3,7 @@
 import { isFromKnot, KnotError } from "./error.js";
 import type { CallOptions, Route } from "./failover.js";
 import { Feed, type FeedOptions, type FeedQuery, Follower, type Subject } from "./feed.js";
+import { type Imported, type ImportOptions, importText } from "./imports.js";
 import { encodeJson } from "./json.js";
 import { Mirror, type MirrorOptions } from "./mirror.js";
 import { type ApiRequest, headerValue, segment } from "./request.js";
@@ -218,6 +219,14 @@ export class Collection<T extends object> {
     const { idempotencyKey = randomKey(), retry = options.base !== undefined } = options;
     const request = { method: "DELETE", path: this.#path(key), isRepeatable: retry };
     return this.#write(request, { ...options, idempotencyKey });
+  }
+
+  /**
+   * Writes the records of `text`, which is JSON Lines, a JSON array or CSV. Each record succeeds or fails by itself, so
+   * check {@link Imported.failed}. The client never repeats an import.
+   */
+  importText(text: string, options: ImportOptions = {}): Promise<Imported> {
+    return importText(this.#route, this.#subject.path, text, options);
   }
 
   /** The JSON Schema of the collection, which holds in every zone. */

@@ -24,6 +24,7 @@ export { and, type Field, field, type Operand, or, quote, type Scalar } from "./
 export { type ErrorBody, type ErrorKind, KnotError } from "./error.js";
 export type { CallOptions, Failover } from "./failover.js";
 export type { Feed, FeedEvent, FeedOptions, FeedQuery } from "./feed.js";
+export type { FailedRecord, Imported, ImportOptions } from "./imports.js";
 export type { CreatedInvitation, Invitation, NewInvitation } from "./invitations.js";
 export type { BigInts } from "./json.js";
 export type { Enrolment, FactorOffer, Login, LoginOptions, SignOn, SignUpOptions } from "./logins.js";

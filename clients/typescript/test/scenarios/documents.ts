@@ -188,6 +188,14 @@ export const documents: Scenarios = {
     await fails("damaged", () => collect(things.list()));
   },
 
+  "an import takes only text, and fails if the server stops early": async ({ control, docs, urls }) => {
+    const proxy = await control.proxy(urls[0]);
+    await fails("invalid", () => docs(proxy).importText([{ key: "a" }] as never));
+    const summary = { done: false, created: 1, failed: 0, warnings: [], error: "the server is stopping" };
+    await control.fault(proxy, { answer: { status: 200, body: JSON.stringify(summary) } });
+    await fails("outcome-unknown", () => docs(proxy).importText("key\na\nb\n"));
+  },
+
   "a document with a ttl expires": async ({ docs, urls, signal }) => {
     const services = docs(...urls);
     const feed = await services.changes({ since: "now" }, { signal });

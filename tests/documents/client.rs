@@ -1,11 +1,12 @@
 //! `knot-client` against real servers.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+mod cases;
+mod proxy;
+
+use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use std::{fs, thread};
 
 use futures_util::future::join_all;
 use knot_api::changes::FeedEvent;
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 use steps::client::{builder, changes_of, client, exercise, failure, run, runtime, snapshot, start, value};
 use support::authority::Authority;
 use support::between::Between;
-use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal, wait_until_reads};
+use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal};
 use support::proxy::Proxy;
 use support::{START_TIMEOUT, Server, Setup, TOKEN, process, wait_for};
 use tokio::time::timeout;
@@ -202,58 +203,6 @@ fn a_server_that_rejects_the_token_does_not_keep_the_client() {
         a.restart();
         assert_eq!(value(&client, "k").await.unwrap(), None);
     });
-}
-
-/// Forwards connections, but closes one when the server answers a `PATCH`.
-fn losing_responses(to: SocketAddr) -> String {
-    const CONNECTIONS_MAX: usize = 16;
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    thread::spawn(move || {
-        for mut near in listener.incoming().take(CONNECTIONS_MAX).flatten() {
-            let mut request = BufReader::new(near.try_clone().unwrap());
-            let is_lost = request.fill_buf().unwrap().starts_with(b"PATCH");
-            let Ok(mut far) = TcpStream::connect(to) else { continue };
-            let mut to_server = far.try_clone().unwrap();
-            thread::spawn(move || io::copy(&mut request, &mut to_server));
-            thread::spawn(move || {
-                let _ = if is_lost { far.read_exact(&mut [0]) } else { io::copy(&mut far, &mut near).map(drop) };
-                let _ = near.flush().and_then(|()| near.shutdown(Shutdown::Both));
-            });
-        }
-    });
-    url
-}
-
-#[test]
-fn a_write_with_a_lost_response_is_not_repeated() {
-    let [mut a, b] = start(["au"; 2]);
-    let urls = [losing_responses(a.address()), b.setup.url()];
-    let client = Client::builder().servers(urls).token(TOKEN).without_connection_reuse().build().unwrap();
-    let increment = || client.collection("c").increment("k", "/n", 1);
-    run(async {
-        assert_eq!(failure(increment()).await, ErrorKind::OutcomeUnknown);
-        assert_eq!(failure(increment().idempotency_key("second")).await, ErrorKind::OutcomeUnknown);
-        wait_until_reads([&a, &b], "/api/documents/c/k", &json!({"n": 2}));
-        a.kill();
-        assert!(!increment().idempotency_key("second").await.unwrap().changed);
-        assert_eq!(value(&client, "k").await.unwrap(), Some(json!({"n": 2})));
-    });
-}
-
-#[test]
-fn a_write_with_retries_counts_once_although_its_response_is_lost() {
-    let servers = start(["au"; 2]);
-    let urls = [losing_responses(servers[0].address()), servers[1].setup.url()];
-    run(async {
-        client(&[&servers[0]]).collection("c").increment("k", "/n", 1).replicas(1, SPREAD_TIMEOUT).await.unwrap();
-        for _ in 0..2 {
-            let client = Client::builder().servers(urls.clone()).token(TOKEN).without_connection_reuse();
-            client.build().unwrap().collection("c").increment("k", "/n", 1).retries(1).await.unwrap();
-        }
-    });
-    wait_until_equal(&servers, SPREAD_TIMEOUT);
-    wait_until_reads(&servers, "/api/documents/c/k", &json!({"n": 3}));
 }
 
 #[test]

@@ -4,6 +4,7 @@ import { describe, it } from "node:test";
 import { Client } from "knot-client";
 import { play } from "./scenarios/all.js";
 import { fails } from "./scenarios/rig.js";
+import { declareCases } from "./support/cases.js";
 import { declareScenarios } from "./support/suite.js";
 
 interface Manifest {
@@ -59,4 +60,5 @@ describe("in Node", { concurrency: true }, () => {
   });
 
   declareScenarios([], play);
+  declareCases();
 });

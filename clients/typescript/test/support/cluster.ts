@@ -55,8 +55,16 @@ export class Servers {
   readonly #folder = mkdtempSync(join(process.cwd(), "servers-"));
   readonly #running = new Map<number, ChildProcess>();
 
-  /** `withLinks` leads all traffic between the servers through {@link links}. */
-  static async start({ origins = [] as string[], withLinks = false, variables = {} } = {}): Promise<Servers> {
+  /**
+   * `withLinks` leads all traffic between the servers through {@link links}. With `isSplit`, the third server has the
+   * cluster's key, but never meets the other two.
+   */
+  static async start({
+    origins = [] as string[],
+    withLinks = false,
+    isSplit = false,
+    variables = {},
+  } = {}): Promise<Servers> {
     const servers = new Servers();
     servers.variables = variables;
     process.on("exit", () => servers.#running.forEach((child) => child.kill("SIGKILL")));
@@ -65,7 +73,9 @@ export class Servers {
     while (bound.length < ZONES.length) bound.push(await freePort());
     for (const port of bound)
       peers.push(`127.0.0.1:${withLinks ? await servers.links.add(await freePort(), port) : port}`);
+    const sides = isSplit ? [[0, 1], [2]] : [[0, 1, 2]];
     for (const [index, zone] of ZONES.entries()) {
+      const known = sides.find((side) => side.includes(index))?.map((peer) => peers[peer]);
       const [listen, data] = [`127.0.0.1:${await freePort()}`, join(servers.#folder, zone)];
       servers.urls.push(`http://${listen}`);
       mkdirSync(data, { mode: 0o700 });
@@ -83,10 +93,10 @@ export class Servers {
         key = "${key}"
         bind_addr = "127.0.0.1:${String(bound[index])}"
         advertise_addr = "${String(peers[index])}"
-        peers = ${JSON.stringify(peers)}`;
+        peers = ${JSON.stringify(known)}`;
       writeFileSync(servers.#file(index, "toml"), config, { mode: 0o600 });
     }
-    await servers.revive([0, 1, 2]);
+    await Promise.all(sides.map((side) => servers.revive(side, true)));
     return servers;
   }
 
@@ -101,8 +111,8 @@ export class Servers {
     this.#running.get(index)?.kill("SIGSTOP");
   }
 
-  /** Starts or thaws these servers, and waits until they are ready. If that is all of them, also until they agree. */
-  async revive(indexes: number[]): Promise<void> {
+  /** Starts or thaws these servers, and waits until they are ready. With `isWhole`, also until they agree. */
+  async revive(indexes: number[], isWhole = indexes.length === ZONES.length): Promise<void> {
     for (const index of indexes) {
       if (this.#running.get(index)?.kill("SIGCONT")) continue;
       const log = openSync(this.#file(index, "log"), "a");
@@ -110,7 +120,7 @@ export class Servers {
       const env = { ...ENVIRONMENT, ...this.variables };
       this.#running.set(index, spawn(KNOT, command, { env, stdio: ["ignore", log, log] }));
     }
-    const wanted = indexes.length === ZONES.length ? ["--in-sync", "--servers", "3"] : [];
+    const wanted = isWhole ? ["--in-sync", "--servers", String(indexes.length)] : [];
     const env = { ...ENVIRONMENT, HOME: this.#folder, XDG_CONFIG_HOME: this.#folder, KNOT_TOKEN: this.token };
     const urls = indexes.map((index) => this.urls[index]).join();
     await run(KNOT, ["wait", "--timeout", "120s", "--server", urls, ...wanted], { env }).catch((cause: unknown) => {

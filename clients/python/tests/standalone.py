@@ -11,8 +11,15 @@ DEADLINE_SECONDS = 120
 
 
 def environment_without_knot() -> dict[str, str]:
-    """Returns the environment without the developer's own settings."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("KNOT_")}
+    """Returns the environment for a child process, without the developer's own settings."""
+    # A child runs outside the checkout, so it may cache bytecode, which saves each pytest about a second.
+    dropped = ("KNOT_", "PYTEST_", "PYTHONDONTWRITEBYTECODE")
+    return {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
+
+
+def simulator() -> str:
+    """Returns the absolute path of `knot-sim`."""
+    return os.path.abspath(os.environ["KNOT_SIM_BINARY"])
 
 
 class Standalone:
@@ -53,8 +60,10 @@ class Standalone:
 
 def _free_port() -> int:
     """The port is below the ephemeral range, so that no outgoing connection takes it while the server is down."""
+    # Each of four parallel workers has its own range.
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     for _ in range(100):
-        port = 10_000 + secrets.randbelow(1000)
+        port = 10_000 + worker % 4 * 250 + secrets.randbelow(250)
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))

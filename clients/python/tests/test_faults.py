@@ -9,6 +9,11 @@ from knot_client import Changed, KnotError, Reset, SnapshotEnd
 from knot_client.testing import Cluster, ClusterError
 
 
+def name_of(regions: Cluster, url: str) -> str:
+    """A client chooses the first server that is ready in time, which on a busy machine need not be the first."""
+    return next(server.name for server in regions.servers if server.url == url)
+
+
 def test_both_sides_of_a_partition_leave_a_conflict(regions: Cluster, name: str) -> None:
     gb, us = regions.client("london").collection(name), regions.client("us").collection(name)
     with regions.partition("gb", ["virginia"]):
@@ -33,11 +38,12 @@ def test_calls_and_feeds_leave_a_crashed_server(regions: Cluster, name: str) -> 
     for n in range(20):
         documents.put(f"{n:02}", {}, replicas=2, replicas_timeout=60)
 
-    with documents.changes(since="now") as feed, regions.crash("leeds"):
+    crashed = knot.server
+    with documents.changes(since="now") as feed, regions.crash(name_of(regions, crashed)):
         assert documents.count() == 20
         assert next(event for event in feed if isinstance(event, Reset))
         assert [type(next(feed)) for _ in range(21)] == [Changed] * 20 + [SnapshotEnd]
-        assert [knot.server, feed.server] == regions.urls("london", "london")
+        assert crashed not in (knot.server, feed.server)
 
 
 @pytest.mark.anyio
@@ -45,11 +51,19 @@ async def test_a_cancelled_call_leads_away_from_a_server_that_hangs(regions: Clu
     async with regions.async_client("leeds", "virginia") as knot:
         documents = knot.collection(name)
         assert await documents.count() == 0
-        with regions.fault("pause", node="leeds"):
+        paused = knot.server
+        with regions.fault("pause", node=name_of(regions, paused)):
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(documents.count(), 0.1)
-            assert [knot.server] == regions.urls("us")
+            assert knot.server != paused
             assert await documents.count() == 0
+
+
+@pytest.mark.anyio
+async def test_more_calls_than_the_limit_wait_for_their_turn(regions: Cluster, name: str) -> None:
+    async with regions.async_client("us") as knot:
+        documents = knot.collection(name)
+        assert await asyncio.gather(*(documents.get("a") for _ in range(140))) == [None] * 140
 
 
 def test_a_write_with_an_unknown_outcome_counts_once_when_repeated(regions: Cluster, name: str) -> None:

@@ -79,12 +79,6 @@ async def test_a_cancelled_read_loses_no_event(async_documents: AsyncCollection)
 
 
 @pytest.mark.anyio
-async def test_more_calls_than_the_limit_wait_for_their_turn(async_documents: AsyncCollection) -> None:
-    written = await asyncio.gather(*(async_documents.increment("a", "/n") for _ in range(140)))
-    assert max(write.total or 0 for write in written) == 140
-
-
-@pytest.mark.anyio
 async def test_the_blocking_client_works_inside_an_event_loop(documents: Collection) -> None:
     documents.put("a", {})
     assert [document.key for document in documents.list()] == ["a"]

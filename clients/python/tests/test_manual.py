@@ -2,12 +2,11 @@
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
-from standalone import DEADLINE_SECONDS, Standalone, environment_without_knot
+from standalone import DEADLINE_SECONDS, Standalone, environment_without_knot, simulator
 
 SOURCE = Path(__file__).parents[3]
 MANUAL = (SOURCE / "docs/develop/python.md").read_text()
@@ -22,10 +21,8 @@ PROGRAM = "\n".join(text for language, text in BLOCKS if language == "python" an
 
 def run(script: str, folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
     """Runs a script with this Python and `knot-sim` on PATH."""
-    (folder / "bin").mkdir(exist_ok=True)
-    simulator = shutil.which(os.environ.get("KNOT_SIM_BINARY", "knot-sim"))
-    if simulator and not (folder / "bin/knot-sim").exists():
-        (folder / "bin/knot-sim").symlink_to(Path(simulator).absolute())
+    (folder / "bin").mkdir()
+    (folder / "bin/knot-sim").symlink_to(simulator())
     path = os.pathsep.join([str(folder / "bin"), str(Path(sys.executable).parent), os.environ["PATH"]])
     return subprocess.run(
         ["sh", "-ec", script],

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from standalone import DEADLINE_SECONDS, environment_without_knot
+from standalone import DEADLINE_SECONDS, environment_without_knot, simulator
 
 from knot_client.testing import Cluster, ClusterError, start_cluster
 
@@ -37,10 +37,37 @@ def test_leaves_a_fault(knot_cluster):
     assert regions.client("us").collection(name).count() == 1
 
 
-def test_a_missing_simulator_is_explained(tmp_path: Path) -> None:
-    output = run_pytest("def test_any(knot_cluster): ...", tmp_path, {"PATH": str(tmp_path)})
-    assert "knot-sim is not on PATH" in output
-    assert "= 1 error in " in output
+def test_a_lost_write_fails_the_test_at_teardown(tmp_path: Path) -> None:
+    tests = """
+import shutil
+from pathlib import Path
+
+def test_the_disk_forgets_a_write(knot_cluster):
+    data = knot_cluster.folder / "london/data"
+    knot_cluster.partition("gb", "us")
+    with knot_cluster.crash("london"):
+        shutil.copytree(data, "earlier")
+    knot_cluster.client("london").collection("pages").put("lost", {})
+    with knot_cluster.crash("london"):
+        shutil.rmtree(data)
+        Path("earlier").rename(data)
+"""
+    # `knot-sim` keeps the folder of a failed run.
+    variables = {"KNOT_SIM_BINARY": simulator(), "TMPDIR": str(tmp_path)}
+    output = run_pytest(tests, tmp_path, variables)
+    assert "= 1 passed, 1 error in " in output
+    assert "knot has broken a guarantee" in output
+    assert "pages/lost" in output
+
+
+def test_a_missing_simulator_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("KNOT_SIM_BINARY", str(tmp_path / "missing"))
+    with pytest.raises(ClusterError, match="missing, which is not an executable"), start_cluster():
+        pass
+    monkeypatch.delenv("KNOT_SIM_BINARY")
+    with pytest.raises(ClusterError, match="knot-sim is not on PATH"), start_cluster():
+        pass
 
 
 def test_an_invalid_scenario_is_explained(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ import ssl
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 
 import anyio
@@ -95,7 +95,7 @@ def http_request(method: str, url: str, headers: dict[str, str], body: bytes | N
 
 class AsyncTransport(Transport):
     def __init__(self, tls: ssl.SSLContext | bool, proxy: str | None) -> None:
-        self.calls = anyio.Semaphore(CALLS_MAX)
+        self.calls = anyio.Semaphore(CALLS_MAX, fast_acquire=True)
         self._pool = httpx2.AsyncHTTPTransport(verify=tls, proxy=proxy, limits=_LIMITS)
 
     async def send(self, server: str, request: httpx2.Request) -> Response:
@@ -138,6 +138,8 @@ class _AsyncResponse(Response):
 
     async def close(self) -> None:
         with anyio.CancelScope(shield=True):
+            if isinstance(self._pieces, AsyncGenerator):
+                await self._pieces.aclose()
             await self._response.aclose()
 
 
@@ -150,6 +152,8 @@ class _BlockingResponse(Response):
             return next(self._pieces, None)
 
     async def close(self) -> None:
+        if isinstance(self._pieces, Generator):
+            self._pieces.close()
         self._response.close()
 
 

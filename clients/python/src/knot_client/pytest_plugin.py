@@ -19,7 +19,7 @@ def knot_scenario() -> Scenario | None:
 def knot_cluster(knot_scenario: Scenario | None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """A knot cluster that the test can partition. By default, it has `london` in zone `gb` and `virginia` in `us`.
 
-    Each test gets a new cluster, and fails at teardown if knot has broken a promise. If pytest runs under
+    Each test gets a new cluster, and fails at teardown if knot has broken a guarantee. If pytest runs under
     `knot-sim exec`, the tests without a scenario share that cluster. `Client()` connects to the test's cluster.
     """
     try:

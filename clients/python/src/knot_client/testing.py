@@ -41,7 +41,7 @@ _HOLDER = (
 
 
 class ClusterError(Exception):
-    """The cluster has not started, has refused a fault, or has broken one of knot's promises."""
+    """The cluster has not started, has refused a fault, or has broken one of knot's guarantees."""
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,7 @@ class Server:
 
 @contextmanager
 def start_cluster(scenario: Scenario = DEFAULT_SCENARIO) -> Iterator["Cluster"]:
-    """Runs a new cluster. At the end, it heals the cluster, and raises `ClusterError` if knot has broken a promise."""
+    """Runs a new cluster. In the end, it heals that, and raises `ClusterError` if knot has broken a guarantee."""
     with tempfile.TemporaryDirectory(prefix="knot-cluster-") as folder:
         simulator = _Simulator(scenario, Path(folder))
         try:
@@ -87,6 +87,11 @@ class Cluster:
             timeout=WAIT_SECONDS_MAX,
             trust_env=False,
         )
+
+    @property
+    def folder(self) -> Path:
+        """The folder with the data and the log of each server."""
+        return Path(self._order("GET", "/").json()["folder"])
 
     def urls(self, *places: str) -> list[str]:
         """Returns the URLs of these servers or zones in this order, or of all servers."""
@@ -218,7 +223,7 @@ class _Simulator:
 
     def ensure_success(self) -> None:
         if self._process.returncode == 1:
-            raise self._error("the cluster has broken a promise")
+            raise self._error("knot has broken a guarantee")
         if self._process.returncode != 0:
             raise self._error(f"knot-sim has ended with the status {self._process.returncode}")
 

@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import secrets
+import socket
 import ssl
 import subprocess
 from collections.abc import Callable, Iterator
@@ -26,7 +27,9 @@ CASES: dict[str, list[Object]] = {
     f"{file.stem}: {name}": steps for file in FILES for name, steps in json.loads(file.read_bytes()).items()
 }
 assert CASES, "clients/cases is missing"
-RUNS = [(form, name) for form in ("blocking", "async") for name in CASES]
+RUNS = [(form, name) for name in CASES for form in ("blocking", "async")]
+# The proxies share the event loop with the cases. If it is too busy, a client takes their server for not ready.
+CONCURRENT_CASES_MAX = 24
 
 TOKEN = secrets.token_urlsafe(32)
 # No case uses TLS. With these settings, the clients do not each load the system's certificates.
@@ -43,11 +46,16 @@ def test_case(failures: dict[tuple[str, str], BaseException | None], form: str, 
 
 @pytest.fixture(scope="module")
 def failures(tmp_path_factory: pytest.TempPathFactory) -> dict[tuple[str, str], BaseException | None]:
-    """Plays all cases at once, because some wait 5 s for a server."""
+    """Plays the cases concurrently, because some wait 5 s for a server."""
+    turns = asyncio.Semaphore(CONCURRENT_CASES_MAX)
+
+    async def play(case: Case, steps: list[Object]) -> None:
+        async with turns:
+            await case.play(steps)
 
     async def play_all(ports: dict[str, int]) -> list[BaseException | None]:
-        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(len(CASES)))
-        plays = [Case(f"case-{number}", form, ports).play(CASES[name]) for number, (form, name) in enumerate(RUNS)]
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(CONCURRENT_CASES_MAX))
+        plays = [play(Case(f"case-{number}", form, ports), CASES[name]) for number, (form, name) in enumerate(RUNS)]
         return await asyncio.gather(*plays, return_exceptions=True)
 
     with start_servers(tmp_path_factory.mktemp("cases")) as ports:
@@ -60,11 +68,16 @@ def start_servers(folder: Path) -> Iterator[dict[str, int]]:
     knot = Path(os.environ["KNOT_BIN"]).absolute()
     variables = environment_without_knot() | {"HOME": str(folder), "XDG_CONFIG_HOME": str(folder), "KNOT_TOKEN": TOKEN}
     free = {_free_port() for _ in range(20)}
-    ports = {name: free.pop() for name in ("a", "b", "c", "refusing")}
+    ports = {name: free.pop() for name in "abc"}
     addresses = {name: f"127.0.0.1:{free.pop()}" for name in "abc"}
     key = secrets.token_hex(16)
 
     with ExitStack() as stack:
+        # A socket that does not listen refuses connections, and keeps other programs from its port.
+        refusing = stack.enter_context(socket.socket())
+        refusing.bind(("127.0.0.1", 0))
+        ports["refusing"] = refusing.getsockname()[1]
+
         for name, zone, peers in [("a", "au", "ab"), ("b", "gb", "ab"), ("c", "us", "c")]:
             (folder / name).mkdir(mode=0o700)
             (folder / name / "admin.token").write_text(TOKEN)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use steps::client::{run, start};
-use support::{START_TIMEOUT, Server, Setup, TOKEN, free_port};
+use support::{START_TIMEOUT, Server, Setup, TOKEN};
+use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
 use super::proxy::FaultProxy;
@@ -31,9 +33,13 @@ fn the_client_passes_the_cases_of_all_clients() {
     let [a, b] = start(["au", "gb"]);
     c.wait_until_ready();
 
+    // A socket that does not listen refuses connections, and keeps other programs from its port.
+    let refusing = TcpSocket::new_v4().unwrap();
+    refusing.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+
     run(async {
         let cases = read_cases().into_iter().enumerate().map(|(number, (name, steps))| {
-            let case = Case::new(format!("case-{number}"), [&a, &b, &c]);
+            let case = Case::new(format!("case-{number}"), [&a, &b, &c], refusing.local_addr().unwrap());
             // A task of its own lets the other cases finish if this one panics.
             let task = tokio::spawn(timeout(CASE_TIMEOUT, Box::pin(case.play(steps))));
             async move {
@@ -101,12 +107,12 @@ struct Case {
 }
 
 impl Case {
-    fn new(collection: String, [a, b, c]: [&Server; 3]) -> Self {
+    fn new(collection: String, [a, b, c]: [&Server; 3], refusing: SocketAddr) -> Self {
         let proxies =
             [("proxy-a", a), ("proxy-b", b)].map(|(name, server)| (name, FaultProxy::start(server.address())));
         let mut urls = BTreeMap::from([("a", a), ("b", b), ("c", c)].map(|(name, server)| (name, server.setup.url())));
         urls.extend(proxies.iter().map(|(name, proxy)| (*name, proxy.url.clone())));
-        urls.insert("refusing", format!("http://127.0.0.1:{}", free_port()));
+        urls.insert("refusing", format!("http://{refusing}"));
 
         let clients = ["main", "other"].map(|name| (name.to_owned(), steps::client::client(&[a])));
         Self {

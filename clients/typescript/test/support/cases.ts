@@ -1,7 +1,9 @@
 /** Plays the cases that all clients share. `clients/cases/README.md` describes them. */
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { globSync, readFileSync } from "node:fs";
+import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { after, before, describe, it } from "node:test";
 import {
   Client,
@@ -16,7 +18,7 @@ import {
   type Written,
 } from "knot-client";
 import { collect, type Doc, type Fault } from "../scenarios/rig.js";
-import { DEADLINE_MS, freePort, Servers, SOURCE } from "./cluster.js";
+import { DEADLINE_MS, Servers, SOURCE } from "./cluster.js";
 import { Proxy } from "./proxy.js";
 
 const FOLDER = `${SOURCE}/clients/cases`;
@@ -71,22 +73,34 @@ export function declareCases(): void {
 
   describe("the cases of all clients", { concurrency: true }, () => {
     let servers: Servers;
-    let refusing: string;
+    let refusing: Socket;
     before(async () => {
       servers = await Servers.start({ isSplit: true });
-      refusing = `http://127.0.0.1:${await freePort()}`;
+      refusing = await occupyPort();
     });
     after(() => servers.stop());
+    after(() => refusing.destroy());
 
     for (const [number, [name, steps]] of cases.entries()) {
       it(name, { timeout: DEADLINE_MS }, async (test) => {
         const played = new Case(`case-${number}`, servers.token);
         test.after(() => played.close());
-        await played.start(servers.urls, refusing);
+        await played.start(servers.urls, `http://127.0.0.1:${String(refusing.localPort)}`);
         for (const step of steps) await played.play(step);
       });
     }
   });
+}
+
+/** The local port of the result refuses connections, and no other program can take it. */
+async function occupyPort(): Promise<Socket> {
+  const listener = createServer((accepted) => accepted.resume());
+  await once(listener.listen(0, "127.0.0.1"), "listening");
+  const { port } = listener.address() as AddressInfo;
+  const socket = connect({ host: "127.0.0.1", port, localAddress: "127.0.0.1" });
+  await Promise.all([once(socket, "connect"), once(listener, "connection")]);
+  listener.close();
+  return socket;
 }
 
 /** Reads an integer that a `number` would change as a `bigint`, as the client does. */

@@ -530,6 +530,12 @@ impl Handle {
         self.channels.is_open()
     }
 
+    /// Waits until the node no longer accepts commands. Subscriptions do not end by themselves while a handle exists.
+    #[doc(hidden)]
+    pub async fn stopped(&self) {
+        self.channels.closed().await;
+    }
+
     /// How many requests the driver has taken from all handles. A group of edits counts once.
     #[must_use]
     pub fn requests_handled(&self) -> u64 {

@@ -88,6 +88,10 @@ impl Channels {
         !self.commands.is_closed()
     }
 
+    pub(super) async fn closed(&self) {
+        self.commands.closed().await;
+    }
+
     pub(super) async fn send(&self, command: Command) -> Result<(), Stopped> {
         self.commands.send(command).await.map_err(|_| Stopped)
     }

@@ -4,10 +4,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::http::Request;
-use axum::response::Response;
 use bytes::Bytes;
+use hyper::{Request, Response};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::tungstenite::handshake::server::create_response;
 
@@ -47,7 +45,7 @@ pub struct Switched;
 
 /// Builds the `101 Switching Protocols` response, marked with [`Switched`]. Fails if the request is not a valid
 /// WebSocket upgrade.
-pub fn switch(request: &Request<Body>) -> Result<Response, String> {
+pub fn switch<B: Default>(request: &Request<B>) -> Result<Response<B>, String> {
     // tungstenite takes only a request without a body.
     let mut asked = Request::new(());
     *asked.method_mut() = request.method().clone();
@@ -56,7 +54,7 @@ pub fn switch(request: &Request<Body>) -> Result<Response, String> {
 
     let (mut head, ()) = create_response(&asked).map_err(|error| error.to_string())?.into_parts();
     head.extensions.insert(Switched);
-    Ok(Response::from_parts(head, Body::empty()))
+    Ok(Response::from_parts(head, B::default()))
 }
 
 /// Marks an upgrade response whose stream goes to a callback instead of the engine.
@@ -78,10 +76,10 @@ impl LeafUpgrade {
 }
 
 /// Like [`switch`], but adds a [`LeafUpgrade`] to the response, so that `serve` receives the stream.
-pub fn switch_to_leaf(
-    request: &Request<Body>,
+pub fn switch_to_leaf<B: Default>(
+    request: &Request<B>,
     serve: impl Fn(BoxedStream) + Send + Sync + 'static,
-) -> Result<Response, String> {
+) -> Result<Response<B>, String> {
     let mut response = switch(request)?;
     response.extensions_mut().insert(LeafUpgrade(Arc::new(serve)));
     Ok(response)

@@ -24,7 +24,7 @@ use std::time::Duration;
 use knot_domain::accounts::Accounts;
 use knot_engine::{Address, Seed};
 use knot_node::handle::follow_admin_token;
-use knot_node::net::OsNetwork;
+use knot_node::net::{Network, OsNetwork};
 use knot_node::sandbox;
 use knot_node::storage::{self, DeferredStart, Folder, JournaledStorage, SecretError, Storage, StorageError};
 pub(crate) use knot_node::system_wall as wall;
@@ -99,6 +99,16 @@ pub fn start_server(
     settings: Settings,
     reload: impl Fn() -> Result<Settings, ConfigError> + Send + 'static,
 ) -> Result<Stop, StartError> {
+    start_server_on(OsNetwork, settings, reload)
+}
+
+/// Like [`start_server`], with other sockets. The simulator puts its faults between real servers with it.
+#[doc(hidden)]
+pub fn start_server_on<N: Network>(
+    network: N,
+    settings: Settings,
+    reload: impl Fn() -> Result<Settings, ConfigError> + Send + 'static,
+) -> Result<Stop, StartError> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().thread_keep_alive(IDLE_THREAD_LIFETIME).enable_all().build()?;
     let outcome = runtime.block_on(async {
@@ -109,7 +119,7 @@ pub fn start_server(
         tokio::select! {
             biased;
             error = first_panic(&mut signals) => Err(error.into()),
-            outcome = run_and_salvage(settings, Box::new(reload), hang_up, shutdown) => outcome,
+            outcome = run_and_salvage(network, settings, Box::new(reload), hang_up, shutdown) => outcome,
         }
     });
 
@@ -162,7 +172,8 @@ impl KeyTracker {
 }
 
 /// Runs the server. If it stops on damaged data, this starts it again, because only opening the store salvages it.
-async fn run_and_salvage(
+async fn run_and_salvage<N: Network>(
+    network: N,
     mut settings: Settings,
     load: LoadSettings,
     mut hang_up: Signal,
@@ -177,7 +188,8 @@ async fn run_and_salvage(
     loop {
         let shared = tracker.clone();
         let load: LoadSettings = Box::new(move || shared.lock().unwrap_or_else(PoisonError::into_inner).reload());
-        match Box::pin(open_and_run(&folder, settings.clone(), load, hang_up, shutdown.clone())).await {
+        match Box::pin(open_and_run(network.clone(), &folder, settings.clone(), load, hang_up, shutdown.clone())).await
+        {
             Err(StartError::Run(RunError::Storage(StorageError::Corrupt(why)))) if salvages < SALVAGES_MAX => {
                 tracing::warn!("the stored data is damaged ({why}): restarting to salvage it");
             }
@@ -208,7 +220,8 @@ pub(crate) fn refuse_retired(data_dir: &Path) -> Result<(), StartError> {
     }
 }
 
-async fn open_and_run(
+async fn open_and_run<N: Network>(
+    network: N,
     folder: &Arc<Folder>,
     mut settings: Settings,
     load: LoadSettings,
@@ -229,7 +242,7 @@ async fn open_and_run(
         biased;
         // DNS can be slow.
         _ = shutdown.wait_for(|stop| *stop) => return Ok(Stop::Asked),
-        checked = check_addresses(&OsNetwork, config, settings.metrics_listen.as_ref()) => checked?,
+        checked = check_addresses(&network, config, settings.metrics_listen.as_ref()) => checked?,
     }
 
     let Some(storage) = open_store(folder, config.cluster.is_some(), &mut shutdown).await? else {
@@ -245,7 +258,7 @@ async fn open_and_run(
         let server_file = ServerFile::reconcile(&mut settings.config, settings.host_defaults, &node, &*storage)?;
 
         let platform = Platform {
-            network: OsNetwork,
+            network,
             storage: Arc::new(DeferredStart::new(storage.clone())),
             node_key,
             token,
@@ -300,11 +313,11 @@ async fn open_store(
     }
 }
 
-async fn run_until_stopped(
+async fn run_until_stopped<N: Network>(
     settings: Settings,
     server_file: ServerFile,
     reloader: Reloader,
-    platform: Platform<OsNetwork>,
+    platform: Platform<N>,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, StartError> {
     let (ready, running) = oneshot::channel();

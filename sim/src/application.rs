@@ -1,10 +1,13 @@
-//! Tests your own application on simulated clusters. Implement [`EditWorkload`] and pass it to [`rehearse`], which has
-//! an example.
+//! Tests your own application on simulated clusters. The simulator checks its own invariants too.
 //!
-//! The simulator checks its own invariants too.
+//! - `simulate` runs your functions that take a `knot_embed::Store`, with your zones, latencies and faults.
+//! - [`rehearse`] runs an [`EditWorkload`] of single edits on random clusters, and shrinks a failure.
 
 mod bound;
 mod rehearsal;
+#[cfg(feature = "l2")]
+mod simulation;
+mod timeline;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -15,8 +18,12 @@ use serde_json::Value;
 
 pub(crate) use self::bound::BoundWorkload;
 pub use self::rehearsal::{Rehearsal, SEED_VARIABLE, rehearse};
+#[cfg(feature = "l2")]
+pub use self::simulation::{Simulation, simulate};
 use crate::draw::Draw;
 pub use crate::models::workload::custom::Outcome;
+#[cfg(feature = "l2")]
+pub use crate::servers::embedded::SimulatedCluster;
 
 /// An application whose commands become edits of documents, which the simulator passes straight to the engines.
 pub trait EditWorkload {

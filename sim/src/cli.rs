@@ -5,6 +5,8 @@ mod arguments;
 #[cfg(feature = "l2")]
 mod chaos;
 mod diff;
+#[cfg(feature = "l3")]
+mod exec;
 mod explain;
 mod failure;
 mod junit;
@@ -44,15 +46,17 @@ const STDOUT: &str = "to stdout";
 
 /// The exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
 enum Exit {
-    Passed = 0,
+    Passed,
     /// An invariant was violated, or a search found nothing.
-    Failed = 1,
+    Failed,
     /// An argument or a file is invalid, or output cannot be written.
-    Usage = 2,
+    Usage,
     /// This machine cannot run the requested level.
-    Unready = 3,
+    Unready,
+    /// The user's program has failed with this code.
+    #[cfg(feature = "l3")]
+    OfProgram(u8),
 }
 
 impl Exit {
@@ -63,7 +67,14 @@ impl Exit {
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(exit as u8)
+        Self::from(match exit {
+            Exit::Passed => 0,
+            Exit::Failed => 1,
+            Exit::Usage => 2,
+            Exit::Unready => 3,
+            #[cfg(feature = "l3")]
+            Exit::OfProgram(code) => code,
+        })
     }
 }
 
@@ -136,6 +147,7 @@ EXAMPLES:
   knot-sim explain region-lost               describe one
   knot-sim plan --scenario region-lost       measure latency, traffic and failure detection
   knot-sim shrink 17 > small.toml            minimize a failing seed
+  knot-sim exec --scenario F.toml -- pytest  run your own program under faults
 
 EXIT CODES:
   0  passed   1  invariant violated   2  invalid arguments or file   3  level 3 cannot run here
@@ -158,6 +170,14 @@ enum Command {
     /// Run many seeds and check every invariant
     #[command(after_help = run::EXAMPLES)]
     Run(run::RunArgs),
+    /// Run your own program against real servers under faults
+    #[cfg(feature = "l3")]
+    #[command(after_help = exec::EXAMPLES)]
+    Exec(exec::ExecArgs),
+    /// Run one server of `exec`
+    #[cfg(feature = "l3")]
+    #[command(hide = true)]
+    ExecServer(crate::exec::server::ServerArgs),
     /// Run whole servers and leaves under many seeds, each with its own mix of features and faults
     #[cfg(feature = "l2")]
     #[command(after_help = swarm::EXAMPLES)]
@@ -258,6 +278,10 @@ fn perform(command: Command) -> Result<Exit, CliError> {
         #[cfg(feature = "l2")]
         Command::Chaos(args) => chaos::perform(&args),
         Command::Run(args) => run::perform(&args),
+        #[cfg(feature = "l3")]
+        Command::Exec(args) => exec::perform(&args),
+        #[cfg(feature = "l3")]
+        Command::ExecServer(args) => exec::perform_server(args),
         #[cfg(feature = "l2")]
         Command::Swarm(args) => swarm::perform(&args),
         #[cfg(feature = "l2")]

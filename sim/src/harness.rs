@@ -9,6 +9,7 @@
 //! | `schedule` | turns faults into commands for machines |
 //! | `fencing`, `operator`, `retention` | do what faults need from an operator |
 //! | `accuracy`, `inspector`, `status` | poll what the servers say about themselves |
+//! | `agreement` | checks a cluster whose writes it does not know |
 //! | `findings`, `archive` | record what the level and the monitors have seen |
 
 #![cfg_attr(
@@ -17,6 +18,7 @@
 )]
 
 pub(crate) mod accuracy;
+pub(crate) mod agreement;
 mod archive;
 mod fencing;
 mod findings;

@@ -29,6 +29,8 @@
 //! | `servers` | level 2: whole servers on a virtual clock |
 //! | `store` | the store alone, on the disk of level 2 |
 //! | `references` | parts of the engine alone, against the reference models of the test kit |
+//! | `machine` | one real server process |
+//! | `exec` | real servers without root, for a program of the user |
 //! | `processes` | level 3: real processes in network namespaces |
 //! | `search` | runs many seeds, and shrinks failures |
 //! | `analysis` | pages and measurements |
@@ -43,9 +45,13 @@ pub mod checker;
 pub mod cli;
 mod compat;
 mod engines;
+#[cfg(feature = "l3")]
+mod exec;
 #[cfg(any(feature = "l2", feature = "l3"))]
 mod harness;
 pub mod library;
+#[cfg(feature = "l3")]
+mod machine;
 mod models;
 mod observation;
 mod primitives;

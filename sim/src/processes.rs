@@ -3,13 +3,11 @@
 //! Runs take real time and are not deterministic. Unsynced writes are never lost, and all servers share a clock.
 //! Clients, checks and the fault schedule are shared with level 2.
 
-mod machine;
 mod namespaces;
 mod packet;
 mod play;
 mod router;
 pub(crate) mod swarm;
-mod unready;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,13 +16,13 @@ use std::sync::Arc;
 use knot_engine::Instant;
 use tokio::sync::mpsc;
 
-use self::machine::Machine;
 use self::namespaces::{Namespaces, address};
 use self::play::{Supervisor, Task};
 use self::router::{Router, Routes, SharedRoutes};
-use self::unready::IoContext;
-pub use self::unready::Unready;
-use crate::harness::{self, CLUSTER_PORT, Findings};
+use crate::harness::{self, CLUSTER_PORT, Findings, TOKEN};
+use crate::machine::unready::IoContext;
+pub use crate::machine::unready::Unready;
+use crate::machine::{self, Launch, Machine};
 use crate::primitives::shared::Shared;
 use crate::results::report::Report;
 use crate::scenario::Scenario;
@@ -176,7 +174,16 @@ fn create_machines(
         let settings = machine::data_setting(&home) + &setup.settings;
         let advertised = format!("{}:{CLUSTER_PORT}", host_of(node));
         let config = harness::config(scenario, node, &advertised, host_of, &settings);
-        machines.push(Machine::new(&setup.binaries[node], namespaces.name(node), home, &config)?);
+
+        // Each command execs the next, so the server inherits the parent-death signal.
+        let wrapper = ["setpriv", "--pdeathsig", "KILL", "ip", "netns", "exec", namespaces.name(node)];
+        let launch = Launch {
+            wrapper: wrapper.map(str::to_owned).into(),
+            binary: setup.binaries[node].clone(),
+            arguments: vec!["server".to_owned()],
+            token: TOKEN.to_owned(),
+        };
+        machines.push(Machine::new(launch, home, &config)?);
     }
     Ok(machines)
 }

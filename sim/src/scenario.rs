@@ -18,6 +18,8 @@ pub(crate) mod marks;
 mod network;
 pub(crate) mod operations;
 mod plots;
+#[cfg(any(feature = "l2", feature = "l3"))]
+mod programs;
 mod promises;
 mod tuning;
 pub(crate) mod words;

@@ -13,6 +13,7 @@
 //! | `watched`, `server_log` | collect its commits and its log |
 //! | `losses` | tells which documents the damage to a disk has hit |
 //! | `draw` | turns a seed into a scenario |
+//! | `embedded` | runs a user's test on the stores of the machines |
 //! | [`swarm`], [`away`], [`expiry`], [`grants`], [`leaves`] | run the swarm and its presets |
 
 pub mod away;
@@ -21,6 +22,7 @@ mod containers;
 mod current;
 pub(crate) mod disk;
 mod draw;
+pub(crate) mod embedded;
 pub mod expiry;
 pub mod grants;
 mod host;

@@ -2,14 +2,12 @@
 
 use std::any::type_name;
 use std::ops::{Range, RangeInclusive};
-use std::path::PathBuf;
 use std::rc::Rc;
-use std::{fs, io};
 
 use knot_engine::Faults;
 
-use super::{BoundWorkload, EditWorkload};
-use crate::analysis::page::{Page, default_folder, file_name};
+use super::{BoundWorkload, EditWorkload, timeline};
+use crate::analysis::page::Page;
 use crate::engines::play;
 use crate::observation::watch::Watch;
 use crate::results::report::Report;
@@ -154,16 +152,12 @@ impl<W: EditWorkload + 'static> Rehearsal<W> {
         let reproduction = shrunk.as_ref().map(|shrunk| reproduction(shrunk, &bound)).unwrap_or_default();
         let smallest = shrunk.map_or(scenario, |shrunk| shrunk.scenario);
 
-        let replay = format!("{SEED_VARIABLE}={seed} cargo test <this test> -- --nocapture");
-        let page = match self.write_page(seed, smallest, &bound, &replay) {
-            Ok(path) => format!("See it in a browser:\n    {}", path.display()),
-            Err(error) => format!("Cannot write the page: {error}"),
-        };
-        Some(format!("seed {seed} failed: {violation}\n{reproduction}\n{page}\nReplay it with a log:\n    {replay}"))
+        let next_steps = self.write_page(seed, smallest, &bound);
+        Some(format!("seed {seed} failed: {violation}\n{reproduction}\n{next_steps}"))
     }
 
-    /// Runs the scenario again with a recorder, writes its page, and returns the path.
-    fn write_page(&self, seed: u64, scenario: Scenario, bound: &BoundWorkload<W>, replay: &str) -> io::Result<PathBuf> {
+    /// Runs the scenario again with a recorder, writes its page, and says how to look into the failure.
+    fn write_page(&self, seed: u64, scenario: Scenario, bound: &BoundWorkload<W>) -> String {
         let run = |watch| self.run_scenario(scenario.clone(), bound, watch);
         let mut report = record_with(Watch::default(), run);
         report.recording.commands = bound.describe_all();
@@ -171,22 +165,16 @@ impl<W: EditWorkload + 'static> Rehearsal<W> {
         // A scenario file cannot express application commands.
         let scenario = Scenario { operations: Vec::new(), ..scenario };
         let name = format!("{}, seed {seed}", type_name::<W>());
-        let page = Page {
+        timeline::write(&Page {
             name: &name,
             level: Level::Engines,
             scenario: &scenario,
             planted: self.planted,
             report: &report,
             plan: None,
-            replay,
+            replay: &timeline::replay_command(seed),
             shrink: None,
-        };
-
-        let folder = default_folder();
-        fs::create_dir_all(&folder)?;
-        let path = folder.join(file_name(&name));
-        fs::write(&path, page.html())?;
-        Ok(path)
+        })
     }
 
     fn scenario(&self, seed: u64) -> Scenario {
@@ -204,13 +192,13 @@ impl<W: EditWorkload + 'static> Rehearsal<W> {
 }
 
 /// The `selected` seed alone, or else the `configured` ones. No `Range` could hold a selected `u64::MAX`.
-fn seeds_to_run(configured: Range<u64>, selected: Option<u64>) -> impl Iterator<Item = u64> {
+pub(super) fn seeds_to_run(configured: Range<u64>, selected: Option<u64>) -> impl Iterator<Item = u64> {
     let others = if selected.is_some() { Range::default() } else { configured };
     selected.into_iter().chain(others)
 }
 
 /// The seed that [`SEED_VARIABLE`] selects, if the variable is set.
-fn seed_from_environment() -> Option<u64> {
+pub(super) fn seed_from_environment() -> Option<u64> {
     let text = std::env::var(SEED_VARIABLE).ok()?;
     let Ok(seed) = text.parse::<u64>() else { panic!("{SEED_VARIABLE} is {text:?}; expected a seed number") };
     Some(seed)

@@ -319,7 +319,7 @@ pub(super) fn read_scenario(what: &str) -> Result<(Scenario, Tuning), CliError> 
 }
 
 /// The text of the built-in scenario with this name, or else of the file at this path.
-fn read_text(what: &str) -> Result<String, CliError> {
+pub(super) fn read_text(what: &str) -> Result<String, CliError> {
     match named(what) {
         Some(known) => Ok(known.text.to_owned()),
         None => std::fs::read_to_string(what).map_err(|source| CliError::NoScenario { what: what.to_owned(), source }),

@@ -105,6 +105,10 @@ impl Findings {
         }
     }
 
+    pub(crate) fn violations(&self) -> &[Violation] {
+        &self.violations
+    }
+
     pub(crate) fn losses(&self) -> &[Loss] {
         &self.losses
     }

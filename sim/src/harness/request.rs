@@ -53,7 +53,7 @@ pub(crate) struct Request {
     /// More header lines, each with its line break.
     headers: String,
     body: String,
-    /// Defaults to [`TOKEN`].
+    /// Defaults to the admin token.
     token: Option<String>,
 }
 
@@ -148,7 +148,7 @@ impl Request {
 
     async fn send(&self, site: &SharedSite, node: usize) -> io::Result<Box<dyn Stream>> {
         let Self { method, path, headers, body, token } = self;
-        let token = token.as_deref().unwrap_or(TOKEN);
+        let token = token.as_deref().unwrap_or(site.token());
         let mut stream = site.connect(node).await?;
 
         let head = format!(

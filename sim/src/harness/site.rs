@@ -10,7 +10,7 @@ use knot_engine::Instant;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Command;
+use super::{Command, TOKEN};
 
 /// A boxed future, which lets [`Site`] be a trait object.
 pub(crate) type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -28,6 +28,11 @@ pub(crate) trait Site: Send + Sync {
     /// What a correct clock shows.
     fn unix_time(&self) -> Duration {
         UNIX_EPOCH.elapsed().unwrap_or_default()
+    }
+
+    /// The admin token of every machine.
+    fn token(&self) -> &str {
+        TOKEN
     }
 
     fn connect(&self, node: usize) -> Pending<'_, io::Result<Box<dyn Stream>>>;

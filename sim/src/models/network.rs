@@ -230,7 +230,7 @@ impl Links {
     }
 
     /// Whether streams between two servers stall. A stream needs both directions.
-    fn stalls(&self, one: usize, other: usize) -> bool {
+    pub(crate) fn stalls(&self, one: usize, other: usize) -> bool {
         let stalled = |node: usize| self.uplinks[node].streams_stalled > 0;
         self.is_blocked(one, other) || self.is_blocked(other, one) || stalled(one) || stalled(other)
     }
@@ -371,6 +371,12 @@ impl Links {
         };
         *self.link(from, to).streams = draw;
         arrives
+    }
+
+    /// When bytes of a relayed stream arrive, unless it [stalls](Self::stalls) by then.
+    #[cfg(feature = "l3")]
+    pub(crate) fn carry_bytes(&mut self, (from, to): (usize, usize), bytes: usize, now: Instant) -> Instant {
+        self.departs(from, to, bytes, now) + self.stream_latency(from, to)
     }
 
     /// Draws the one-way latency of stream data, including retransmissions.

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
-use super::unready::{IoContext, Unready};
+use crate::machine::unready::{IoContext, Unready};
 
 const PREFIX: &str = "knot-sim-";
 const FOLDER: &str = "/var/run/netns";

@@ -10,12 +10,12 @@ use std::time::Duration;
 use knot_engine::Instant;
 use tokio::sync::{mpsc, oneshot};
 
-use super::machine::{Ended, Machine};
 use super::router::SharedRoutes;
-use super::unready::Unready;
 use crate::checker::Invariant;
 use crate::harness::site::Order;
 use crate::harness::{Command, Findings, Schedule};
+use crate::machine::unready::Unready;
+use crate::machine::{Ended, Machine};
 use crate::observation::watch::{End, Observed};
 use crate::primitives::shared::Shared;
 use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};

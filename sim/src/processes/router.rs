@@ -14,9 +14,9 @@ use tun_rs::AsyncDevice;
 
 use super::namespaces::index_of;
 use super::packet::{Datagram, Flow, Packet, Protocol, Segment};
-use super::unready::{IoContext, Unready};
 use crate::checker::content::leak_in;
 use crate::harness::{HTTP_PORT, joined, report_leak};
+use crate::machine::unready::{IoContext, Unready};
 use crate::models::network::{Delivery, Links, Plan};
 use crate::observation::watch::{Kind, Observed, Observer};
 use crate::primitives::shared::Shared;

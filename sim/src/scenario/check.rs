@@ -12,7 +12,7 @@ use super::{
 pub(super) const NODES_MAX: usize = 1_000;
 /// How long after `quiet_at_ms` an operation may start.
 const LATE_MAX_MS: u64 = 1_000;
-const LENGTH_MAX_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
+pub(super) const LENGTH_MAX_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// Operation ids must fit into a change's timestamp.
 const OPERATIONS_MAX: u32 = 1 << 20;
 /// The time of the first convergence check.
@@ -132,7 +132,7 @@ impl Scenario {
         at_most("clock_drift_ppm", node.clock_drift_ppm.unsigned_abs(), DRIFT_MAX_PPM)
     }
 
-    fn check_fault(&self, index: usize, fault: &Fault) -> Result<(), String> {
+    pub(super) fn check_fault(&self, index: usize, fault: &Fault) -> Result<(), String> {
         for node in fault.kind.nodes() {
             self.check_node_exists(node)?;
         }

@@ -109,7 +109,10 @@ fn expand_group(template: &toml::Value, count: &toml::Value, room: usize) -> Opt
 }
 
 /// Rejects an entry that is no fault, or has an unknown key. Serde cannot find those in a flattened enum.
-fn check_fault_keys(entry: &toml::Value, removed_keys: fn(&FaultKind) -> Vec<&'static str>) -> Result<(), String> {
+pub(super) fn check_fault_keys(
+    entry: &toml::Value,
+    removed_keys: fn(&FaultKind) -> Vec<&'static str>,
+) -> Result<(), String> {
     const COMMON_KEYS: [&str; 5] = ["at_ms", "for_ms", "every_ms", "times", "kind"];
 
     let Fault { kind, .. } = entry.clone().try_into().map_err(|error: toml::de::Error| error.message().to_owned())?;

@@ -1,23 +1,25 @@
 //! A simulated machine and its process supervisor.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use knot_engine::storage::LOST_COMMITS_KEY;
 use knot_engine::{Instant, NodeKey, Table, Wall, Write, membership};
 use knot_server::config::{Settings, Trust};
+use knot_server::handle::Handle;
 use knot_server::simulated::{self, Simulated};
 use knot_server::spaces::Containers;
 use knot_server::storage::{DeferredStart, JournaledStorage, Storage, StorageError};
 use knot_server::websocket::Dialer;
-use knot_server::{Platform, RunError, run_server};
+use knot_server::{Platform, RunError, Running, run_server};
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::client_links::ClientLinks;
 use super::containers::SimContainers;
 use super::disk::{CrashDisk, DamagedWrite};
-use super::keys::KeyFile;
+use super::keys::{KeyFile, LoadedKeys};
 use super::leaf::LeafState;
 use super::losses::Places;
 use super::network::SimNetwork;
@@ -86,6 +88,8 @@ struct HostState {
     /// The supervisor does not restart the process when it ends.
     stays_down: bool,
     storage: Option<Weak<dyn Storage>>,
+    /// The process owns it, so that it keeps no store alive.
+    handle: Weak<Handle>,
     /// The rows of a backup, which the next start puts on the empty disk.
     restored: Vec<Write>,
     /// The name of the cluster, if it is not the default.
@@ -137,6 +141,7 @@ impl Host {
                 stop: None,
                 stays_down: false,
                 storage: None,
+                handle: Weak::new(),
                 restored: Vec::new(),
                 cluster_name: None,
                 places: Places::default(),
@@ -174,6 +179,11 @@ impl Host {
     /// The store of the running process, or `None` while the process is down.
     pub(super) fn storage(&self) -> Option<Arc<dyn Storage>> {
         self.machine.lock().storage.as_ref()?.upgrade()
+    }
+
+    /// The node of the running process, or `None` while the process is down or starting.
+    pub(super) fn handle(&self) -> Option<Handle> {
+        self.machine.lock().handle.upgrade().map(Arc::unwrap_or_clone)
     }
 
     /// Commits drive the maintenance of a simulated store. On a disk with a capacity it must also run while the server
@@ -293,7 +303,7 @@ impl Host {
         let ended = tokio::select! {
             biased;
             ended = run_server(settings, self.platform(process, storage), ready, stopped) => ended,
-            never = keys.attend(running) => match never {},
+            never = self.attend(keys, running) => match never {},
         };
         self.wires.lock().process_died(self.node, if ended.is_ok() { End::Clean } else { End::Killed });
 
@@ -305,6 +315,16 @@ impl Host {
             Err(error) => tracing::warn!("the server exits: {error}"),
             Ok(_) => {}
         }
+    }
+
+    /// Accompanies a process from the moment that it serves.
+    async fn attend(&self, keys: LoadedKeys, ready: oneshot::Receiver<Running>) -> Infallible {
+        if let Ok(running) = ready.await {
+            let handle = Arc::new(running.handle.clone());
+            self.machine.lock().handle = Arc::downgrade(&handle);
+            keys.attend(&running).await;
+        }
+        std::future::pending().await
     }
 
     /// Wipes the disk, as the corruption error tells operators to.

@@ -3,7 +3,6 @@
 //! A server that starts empty derives its cluster's id from its first key. After a rotation, it must therefore adopt the
 //! right id before it takes a write. As the manual asks, the machine then keeps its clients away until it has joined.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use knot_engine::ClusterId;
 use knot_engine::seal::{ClusterKey, KeyRing};
 use knot_server::Running;
 use knot_server::config::Settings;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use crate::harness::CLUSTER_KEY;
 use crate::harness::site::KeyStage;
@@ -83,11 +82,8 @@ impl KeyFile {
 
 impl LoadedKeys {
     /// Runs beside the server, from which `ready` comes.
-    pub(super) async fn attend(self, ready: oneshot::Receiver<Running>) -> Infallible {
-        if let Ok(running) = ready.await {
-            tokio::join!(biased; self.await_join(&running), self.apply_reloads(&running));
-        }
-        std::future::pending().await
+    pub(super) async fn attend(&self, running: &Running) {
+        tokio::join!(biased; self.await_join(running), self.apply_reloads(running));
     }
 
     async fn await_join(&self, running: &Running) {

@@ -7,7 +7,7 @@
 //! once they are in sync. `docs/simulate/swarm.md` has an example.
 
 mod campaign;
-mod site;
+pub(super) mod site;
 #[cfg(test)]
 mod tests;
 

@@ -12,6 +12,8 @@ mod leaves;
 mod own_workload;
 mod page;
 mod servers;
+mod stores;
+mod visits;
 
 /// The allocator of `knot-sim`.
 #[global_allocator]

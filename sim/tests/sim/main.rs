@@ -7,6 +7,8 @@ mod campaign;
 #[cfg(feature = "l2")]
 mod chaos;
 mod cli;
+#[cfg(feature = "l3")]
+mod exec;
 mod planted;
 #[cfg(feature = "l2")]
 mod swarm;

@@ -28,7 +28,7 @@ use crate::swarm::scenario::{RETIRE_AFTER_S, Swarm};
 const COMMAND_TAKES: Duration = Duration::from_millis(15);
 
 /// The [`Site`] of level 2.
-pub(super) struct SimulatedSite {
+pub(in crate::servers) struct SimulatedSite {
     scenario: Arc<Scenario>,
     hosts: Vec<Host>,
     wires: Wires,
@@ -40,7 +40,7 @@ pub(super) struct SimulatedSite {
 
 impl SimulatedSite {
     /// Also applies the swarm's settings to the machines of the simulation.
-    pub(super) fn new(simulation: &mut Simulation, swarm: &Swarm) -> Self {
+    pub(in crate::servers) fn new(simulation: &mut Simulation, swarm: &Swarm) -> Self {
         for leaf in swarm.leaves() {
             simulation.hosts[leaf].leaf_state = Some(Shared::default());
         }

@@ -1,4 +1,4 @@
-//! Host errors at level 3.
+//! Errors of the host on which real processes run.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -55,7 +55,7 @@ impl Unready {
 }
 
 /// Adds context to an I/O error.
-pub(super) trait IoContext<T> {
+pub(crate) trait IoContext<T> {
     fn at(self, place: impl fmt::Display) -> Result<T, Unready>;
 
     fn at_path(self, path: &Path) -> Result<T, Unready>;

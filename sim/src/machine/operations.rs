@@ -8,9 +8,9 @@ use std::time::Duration;
 use knot_server::storage::ADMIN_TOKEN_FILE;
 use tokio::process::Command;
 
-use super::{CONFIG, LOG, Machine, data_folder, data_setting, remove};
-use crate::harness::{HTTP_PORT, TOKEN};
-use crate::processes::unready::{IoContext, Unready};
+use super::unready::{IoContext, Unready};
+use super::{CONFIG, Machine, data_folder, data_setting, remove};
+use crate::harness::HTTP_PORT;
 
 /// The timeout is short, because the faults of the schedule wait for a backup.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,7 +19,7 @@ const LEAF_TABLE: &str = "[server.origin]";
 impl Machine {
     /// Writes a leaf's `knot.toml`, which `config` builds from the line with the data folder. Returns whether this is
     /// the machine's first configuration as a leaf.
-    pub(in crate::processes) fn configure_leaf(&self, config: impl FnOnce(&str) -> String) -> Result<bool, Unready> {
+    pub(crate) fn configure_leaf(&self, config: impl FnOnce(&str) -> String) -> Result<bool, Unready> {
         let file = self.folder.join(CONFIG);
         let is_new = !fs::read_to_string(&file).at_path(&file)?.contains(LEAF_TABLE);
         fs::write(&file, config(&data_setting(&self.folder))).at_path(&file)?;
@@ -27,7 +27,7 @@ impl Machine {
     }
 
     /// Sets the name of the cluster in `knot.toml`.
-    pub(in crate::processes) fn rename_cluster(&self, name: &str) -> Result<(), Unready> {
+    pub(crate) fn rename_cluster(&self, name: &str) -> Result<(), Unready> {
         let file = self.folder.join(CONFIG);
         let config = fs::read_to_string(&file).at_path(&file)?;
 
@@ -38,11 +38,11 @@ impl Machine {
     }
 
     /// Runs `knot backup create`, and returns whether it has succeeded. Otherwise the previous backup file stays.
-    pub(in crate::processes) async fn write_backup(&self, address: Ipv4Addr) -> Result<bool, Unready> {
+    pub(crate) async fn write_backup(&self, address: Ipv4Addr) -> Result<bool, Unready> {
         let new = self.folder.join("backup.new");
         let server = format!("http://{address}:{HTTP_PORT}");
         let mut create = self.knot()?;
-        create.args(["backup", "create"]).arg(&new).args(["--server", &server]).env("KNOT_TOKEN", TOKEN);
+        create.args(["backup", "create"]).arg(&new).args(["--server", &server]).env("KNOT_TOKEN", &self.launch.token);
 
         let status = tokio::time::timeout(BACKUP_TIMEOUT, create.status()).await;
         let is_written = status.is_ok_and(|status| status.is_ok_and(|status| status.success()));
@@ -53,7 +53,7 @@ impl Machine {
     }
 
     /// Replaces the data with the backup file, by `knot backup restore`. The process must be down.
-    pub(in crate::processes) async fn restore_backup(&self, is_new_cluster: bool) -> Result<(), Unready> {
+    pub(crate) async fn restore_backup(&self, is_new_cluster: bool) -> Result<(), Unready> {
         let data = data_folder(&self.folder);
         let mut restore = self.knot()?;
         remove(&data)?;
@@ -66,7 +66,7 @@ impl Machine {
         }
 
         let token = data.join(ADMIN_TOKEN_FILE);
-        fs::write(&token, TOKEN).at_path(&token)
+        fs::write(&token, &self.launch.token).at_path(&token)
     }
 
     /// The latest backup file, which all machines of a run share.
@@ -76,9 +76,9 @@ impl Machine {
 
     /// A command for the machine's binary, whose output goes to the machine's log.
     fn knot(&self) -> Result<Command, Unready> {
-        let path = self.folder.join(LOG);
+        let path = self.log_file();
         let log = fs::OpenOptions::new().create(true).append(true).open(&path).at_path(&path)?;
-        let mut command = Command::new(&self.binary);
+        let mut command = Command::new(&self.launch.binary);
         command.current_dir(&self.folder).env("HOME", &self.folder).kill_on_drop(true);
         command.stdout(log.try_clone().at_path(&path)?).stderr(log);
         Ok(command)

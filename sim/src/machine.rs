@@ -1,6 +1,9 @@
-//! One server process with its folder and namespace.
+//! One real server process with its folder, for level 3 and for `knot-sim exec`.
+
+#![cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "level 3 needs Linux, and `exec` uses only a part"))]
 
 mod operations;
+pub(crate) mod unready;
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -13,8 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::unready::{IoContext, Unready};
-use crate::harness::TOKEN;
+use self::unready::{IoContext, Unready};
 
 /// How long a process may take to exit after SIGTERM, before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,16 +33,26 @@ const LOG: &str = "log";
 
 /// Why a process has exited.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Ended {
+pub(crate) enum Ended {
     Requested,
     Unexpected(String),
 }
 
+/// How to start a server. The command line ends with `--config FILE`.
+#[derive(Debug, Default)]
+pub(crate) struct Launch {
+    /// The words before the binary.
+    pub(crate) wrapper: Vec<String>,
+    pub(crate) binary: PathBuf,
+    pub(crate) arguments: Vec<String>,
+    /// The admin token.
+    pub(crate) token: String,
+}
+
 /// One machine, and its process if that is running.
 #[derive(Debug)]
-pub(super) struct Machine {
-    binary: PathBuf,
-    namespace: String,
+pub(crate) struct Machine {
+    launch: Launch,
     folder: PathBuf,
     process: Option<Child>,
     /// When the process must have exited, if it was asked to stop.
@@ -53,16 +65,8 @@ pub(super) struct Machine {
 
 impl Machine {
     /// The process starts at the first [`Self::release`].
-    pub(super) fn new(binary: &Path, namespace: &str, folder: PathBuf, config: &str) -> Result<Self, Unready> {
-        let machine = Self {
-            binary: binary.to_owned(),
-            namespace: namespace.to_owned(),
-            folder,
-            process: None,
-            stop_deadline: None,
-            held_down: 1,
-            paused: 0,
-        };
+    pub(crate) fn new(launch: Launch, folder: PathBuf, config: &str) -> Result<Self, Unready> {
+        let machine = Self { launch, folder, process: None, stop_deadline: None, held_down: 1, paused: 0 };
 
         machine.reset_disk()?;
         let file = machine.folder.join(CONFIG);
@@ -71,12 +75,12 @@ impl Machine {
     }
 
     /// Replaces the data with an empty folder and a new key.
-    pub(super) fn reset_disk(&self) -> Result<(), Unready> {
+    pub(crate) fn reset_disk(&self) -> Result<(), Unready> {
         let data = data_folder(&self.folder);
         remove(&data)?;
         fs::create_dir_all(&data).at_path(&data)?;
         let token = data.join(ADMIN_TOKEN_FILE);
-        fs::write(&token, TOKEN).at_path(&token)?;
+        fs::write(&token, &self.launch.token).at_path(&token)?;
 
         // The key exists before the first start, so that every copy has the same identity. A server accepts a key
         // without data only with the marker.
@@ -91,21 +95,26 @@ impl Machine {
             return Ok(());
         }
 
-        let path = self.folder.join(LOG);
+        let path = self.log_file();
         let log = fs::OpenOptions::new().create(true).append(true).open(&path).at_path(&path)?;
-        // Each command execs the next, so the server inherits the parent-death signal.
-        let child = Command::new("setpriv")
-            .args(["--pdeathsig", "KILL", "ip", "netns", "exec", &self.namespace])
-            .arg(&self.binary)
-            .args(["server", "--config"])
+        let Launch { wrapper, binary, arguments, .. } = &self.launch;
+        let mut words = wrapper.iter().map(Path::new).chain([binary.as_path()]);
+        let program = words.next().expect("there is a binary");
+        let child = Command::new(program)
+            .args(words)
+            .args(arguments)
+            .arg("--config")
             .arg(self.folder.join(CONFIG))
             .current_dir(&self.folder)
-            .stdin(Stdio::null())
+            // The pipe closes when the simulator ends, however that happens.
+            .stdin(Stdio::piped())
+            // Ctrl-C then reaches only the simulator, and the kernel wakes a paused process that has lost its parent.
+            .process_group(0)
             .stdout(log.try_clone().at_path(&path)?)
             .stderr(log)
             .kill_on_drop(true)
             .spawn()
-            .at("setpriv")?;
+            .at_path(program)?;
 
         self.process = Some(child);
         if self.paused > 0 {
@@ -115,7 +124,7 @@ impl Machine {
     }
 
     /// Reaps the process, and kills it if it is slow to stop. After a requested exit, restarts it unless held down.
-    pub(super) fn supervise(&mut self) -> Result<Option<Ended>, Unready> {
+    pub(crate) fn supervise(&mut self) -> Result<Option<Ended>, Unready> {
         let Some(process) = &mut self.process else { return Ok(None) };
         let Some(status) = process.try_wait().at_path(&self.folder)? else {
             if self.stop_deadline.is_some_and(|deadline| Instant::now() >= deadline) {
@@ -134,16 +143,25 @@ impl Machine {
         Ok(Some(Ended::Requested))
     }
 
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
-    pub(super) fn hold_down(&mut self) {
+    /// Whether no fault keeps the server from answering.
+    pub(crate) fn should_answer(&self) -> bool {
+        self.held_down == 0 && self.paused == 0
+    }
+
+    pub(crate) fn log_file(&self) -> PathBuf {
+        self.folder.join(LOG)
+    }
+
+    pub(crate) fn hold_down(&mut self) {
         self.held_down += 1;
     }
 
     /// Adds a hold and waits for the process to die.
-    pub(super) async fn kill(&mut self) -> Result<(), Unready> {
+    pub(crate) async fn kill(&mut self) -> Result<(), Unready> {
         self.hold_down();
         self.stop_deadline = None;
         match self.process.take() {
@@ -153,7 +171,7 @@ impl Machine {
     }
 
     /// Adds a hold and sends SIGTERM without waiting.
-    pub(super) fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.hold_down();
         self.signal(Signal::TERM);
         if self.process.is_some() && self.stop_deadline.is_none() {
@@ -162,18 +180,18 @@ impl Machine {
     }
 
     /// Removes one hold, and starts the process if that was the last.
-    pub(super) fn release(&mut self) -> Result<(), Unready> {
+    pub(crate) fn release(&mut self) -> Result<(), Unready> {
         self.held_down = self.held_down.saturating_sub(1);
         self.start()
     }
 
     /// Begins or ends a pause. The process continues once all pauses have ended.
-    pub(super) fn pause(&mut self, on: bool) {
+    pub(crate) fn pause(&mut self, on: bool) {
         self.paused = if on { self.paused + 1 } else { self.paused.saturating_sub(1) };
         self.signal(if self.paused > 0 { Signal::STOP } else { Signal::CONT });
     }
 
-    pub(super) async fn back_up(&self) -> Result<(), Unready> {
+    pub(crate) async fn back_up(&self) -> Result<(), Unready> {
         self.copy_to(&self.folder.join(COPY)).await
     }
 
@@ -194,19 +212,19 @@ impl Machine {
     }
 
     /// Replaces the data with its latest copy. The process must be down.
-    pub(super) fn restore(&self) -> Result<(), Unready> {
+    pub(crate) fn restore(&self) -> Result<(), Unready> {
         copy_folder(&self.folder.join(COPY), &self.folder.join(DATA))
     }
 
     /// Sets the data aside, and copies that of another machine. This machine's process must be down.
-    pub(super) async fn mount_copy(&self, other: &Self) -> Result<(), Unready> {
+    pub(crate) async fn mount_copy(&self, other: &Self) -> Result<(), Unready> {
         let [own, aside] = [DATA, ASIDE].map(|name| self.folder.join(name));
         fs::rename(&own, &aside).at_path(&aside)?;
         other.copy_to(&own).await
     }
 
     /// Undoes [`Self::mount_copy`]. The process must be down.
-    pub(super) fn unmount_copy(&self) -> Result<(), Unready> {
+    pub(crate) fn unmount_copy(&self) -> Result<(), Unready> {
         let [own, aside] = [DATA, ASIDE].map(|name| self.folder.join(name));
         remove(&own)?;
         fs::rename(&aside, &own).at_path(&own)
@@ -229,7 +247,7 @@ fn is_expected_after_stop(status: ExitStatus) -> bool {
 }
 
 /// The line of `knot.toml` that names the data folder of the machine in `folder`.
-pub(super) fn data_setting(folder: &Path) -> String {
+pub(crate) fn data_setting(folder: &Path) -> String {
     format!("data_dir = {:?}\n", data_folder(folder).display().to_string())
 }
 
@@ -315,7 +333,7 @@ mod tests {
     /// A shell with `leaving` installed as its SIGTERM trap.
     async fn process(leaving: &str) -> (Machine, tempfile::TempDir) {
         let folder = tempfile::tempdir().unwrap();
-        let mut machine = Machine::new(Path::new("none"), "none", folder.path().to_owned(), "").unwrap();
+        let mut machine = Machine::new(Launch::default(), folder.path().to_owned(), "").unwrap();
         let script = format!("trap '{leaving}' TERM; echo; while :; do :; done");
         let mut child =
             Command::new("sh").args(["-c", &script]).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();

@@ -166,10 +166,17 @@ fn the_engine_reads_no_clock_and_iterates_over_no_hash_map() {
 /// Without `biased`, tokio picks among ready branches at random, so a seed would have several traces.
 #[test]
 fn simulated_code_selects_in_a_fixed_order() {
-    const SIMULATED: [&str; 6] =
-        ["server/node/src", "server/domain/src", "server/routes/src", "server/client/src", "server/src/run", "sim/src"];
-    /// Streams into real containers, level 3, and tests.
-    const NOT_SIMULATED: [&str; 4] = ["/inside/", "/web_ports/", "/processes", "/tests.rs"];
+    const SIMULATED: [&str; 7] = [
+        "embed/src/watch.rs",
+        "server/node/src",
+        "server/domain/src",
+        "server/routes/src",
+        "server/client/src",
+        "server/src/run",
+        "sim/src",
+    ];
+    /// Streams into real containers, real processes, and tests.
+    const NOT_SIMULATED: [&str; 5] = ["/inside/", "/web_ports/", "/processes", "sim/src/exec", "/tests.rs"];
 
     check(|source, complaints| {
         let path = source.path.to_string_lossy();
@@ -217,7 +224,7 @@ fn the_modules_of_the_simulator_import_in_one_direction() {
     const LAYERS: [&str; 5] = [
         "draw scenario library",
         "primitives models observation checker compat results",
-        "engines harness swarm servers store references processes search",
+        "engines harness swarm servers store references machine exec processes search",
         "analysis application",
         "cli main lib",
     ];
@@ -351,6 +358,56 @@ fn redb_is_pinned_because_we_read_its_private_layout() {
     let manifest: toml::Table = fs::read_to_string(root().join("Cargo.toml")).unwrap().parse().unwrap();
     let wanted = manifest["workspace"]["dependencies"]["redb"].as_str().unwrap();
     assert!(wanted.starts_with('=') && wanted.split('.').count() == 3, "redb = {wanted:?} allows other versions");
+}
+
+/// Every public item is released for good, so a change to their number must be a decision. Prefer a private item, or
+/// `#[doc(hidden)]` for one that only our own crates need. Internal crates are not listed.
+#[test]
+fn the_public_surface_does_not_grow_unnoticed() {
+    const ITEMS: [(&str, usize); 13] = [
+        ("embed/src", 31),
+        ("engine/src", 613),
+        ("engine/testkit/src", 214),
+        ("netcheck/src", 108),
+        ("server/api/src", 300),
+        ("server/client/src", 186),
+        ("server/commit/src", 1),
+        ("server/domain/src", 703),
+        ("server/http/src", 6),
+        ("server/node/src", 374),
+        ("server/spaces/src", 234),
+        ("server/src", 73),
+        ("sim/src", 270),
+    ];
+
+    let sources = sources();
+    let count = |folder| {
+        sources.iter().filter(|source| source.is("rs") && source.path.starts_with(folder)).map(public_items).sum()
+    };
+    let mut complaints = Vec::new();
+    for (folder, recorded) in ITEMS {
+        let found: usize = count(folder);
+        if found != recorded {
+            complaints.push(format!("{folder} has {found} public items, and tidy.rs records {recorded}"));
+        }
+    }
+    assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
+}
+
+/// Counts the `pub` types, functions, constants and modules that are not themselves hidden. The lint `unreachable_pub`
+/// keeps `pub` off items that no other crate can name.
+fn public_items(source: &Source) -> usize {
+    const KINDS: [&str; 9] = ["fn", "async", "const", "static", "struct", "enum", "trait", "type", "mod"];
+    let mut count = 0;
+    let mut is_hidden = false;
+    for line in source.code().map(|(_, line)| line.trim_start()) {
+        let kind = line.strip_prefix("pub ").and_then(|rest| rest.split(' ').next());
+        if !is_hidden && kind.is_some_and(|kind| KINDS.contains(&kind)) {
+            count += 1;
+        }
+        is_hidden = line == "#[doc(hidden)]" || (is_hidden && line.starts_with("#["));
+    }
+    count
 }
 
 #[test]

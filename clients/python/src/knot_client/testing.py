@@ -12,10 +12,11 @@ import sys
 import tempfile
 import threading
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self
+from subprocess import PIPE
+from typing import IO, Any, Self
 
 import httpx2
 
@@ -56,10 +57,12 @@ class Server:
 @contextmanager
 def start_cluster(scenario: Scenario = DEFAULT_SCENARIO) -> Iterator["Cluster"]:
     """Runs a new cluster. In the end, it heals that, and raises `ClusterError` if knot has broken a guarantee."""
-    with tempfile.TemporaryDirectory(prefix="knot-cluster-") as folder:
-        simulator = _Simulator(scenario, Path(folder))
+    # Nothing of this process has a name on disk while the test runs, so a kill leaves no file behind.
+    with tempfile.TemporaryFile() as output, ExitStack() as startup:
+        simulator = _Simulator(startup.enter_context(_scenario_file(scenario)), output)
         try:
             cluster = Cluster(simulator.read_environment())
+            startup.close()
             try:
                 yield cluster
             finally:
@@ -189,16 +192,11 @@ class Fault:
 class _Simulator:
     """A process of `knot-sim exec`."""
 
-    def __init__(self, scenario: Scenario, folder: Path) -> None:
-        file = scenario
-        if isinstance(scenario, str):
-            file = folder / "scenario.toml"
-            file.write_text(scenario, encoding="utf-8")
-        command = [_find_simulator(), "exec", "--scenario", file, "--", sys.executable, "-I", "-S", "-c", _HOLDER]
-
-        self._output = folder / "output"
-        with self._output.open("wb") as output:
-            self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=output)
+    def __init__(self, scenario: Path, output: IO[bytes]) -> None:
+        command = [_find_simulator(), "exec", "--scenario", str(scenario), "--", sys.executable, "-IS", "-c", _HOLDER]
+        self._output = output
+        # In a session of its own, it misses a Ctrl-C for the test, and ends by `stop` as usual.
+        self._process = subprocess.Popen(command, stdin=PIPE, stdout=PIPE, stderr=output, start_new_session=True)
 
     def read_environment(self) -> dict[str, str]:
         """Waits until the servers have formed a cluster."""
@@ -228,9 +226,19 @@ class _Simulator:
             raise self._error(f"knot-sim has ended with the status {self._process.returncode}")
 
     def _error(self, message: str) -> ClusterError:
-        with self._output.open("rb") as output:
-            output.seek(max(0, self._output.stat().st_size - OUTPUT_BYTES_MAX))
-            return ClusterError(f"{message}:\n{output.read().decode(errors='replace')}")
+        size_bytes = self._output.seek(0, os.SEEK_END)
+        self._output.seek(max(0, size_bytes - OUTPUT_BYTES_MAX))
+        return ClusterError(f"{message}:\n{self._output.read().decode(errors='replace')}")
+
+
+@contextmanager
+def _scenario_file(scenario: Scenario) -> Iterator[Path]:
+    if not isinstance(scenario, str):
+        yield Path(scenario)
+        return
+    with tempfile.NamedTemporaryFile(prefix="knot-scenario-", suffix=".toml", buffering=0) as file:
+        file.write(scenario.encode())
+        yield Path(file.name)
 
 
 def _find_simulator() -> str:

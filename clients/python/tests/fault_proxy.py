@@ -29,19 +29,25 @@ class FaultProxy:
     def __init__(self, server_port: int) -> None:
         self.fault = Fault()
         self._server_port = server_port
+        # The loop holds a task only weakly. The garbage collector could close its sockets from another thread.
+        self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> int:
         """Returns the proxy's port."""
-        self._listener = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self._listener = await asyncio.start_server(self._on_connection, "127.0.0.1", 0)
         return int(self._listener.sockets[0].getsockname()[1])
 
     def close(self) -> None:
         self._listener.close()
+        for task in self._tasks:
+            task.cancel()
+
+    def _on_connection(self, reader: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
+        self._tasks.append(asyncio.create_task(self._serve(reader, client)))
 
     async def _serve(self, reader: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
         fault = self.fault
-        # The loop cancels a feed that is still open at the end, and Python 3.11 would log that as an error.
-        with closing(client), suppress(OSError, EOFError, asyncio.CancelledError):
+        with closing(client), suppress(OSError, EOFError):
             request = await _read_request(reader)
             if fault.answer:
                 client.write(_response(**fault.answer))

@@ -82,7 +82,7 @@ impl SimulatedCluster {
     ///
     /// After a crash, that store fails with `Error::Closed`, and this method gives the next one.
     pub async fn store(&self, server: &str) -> Store {
-        let host = &self.hosts[expect(self.scenario().servers_named(server))[0]];
+        let host = &self.hosts[or_panic(self.scenario().servers_named(server))[0]];
         loop {
             if let Some(handle) = host.handle()
                 && let Ok(store) = Store::from_handle(handle).await
@@ -97,14 +97,14 @@ impl SimulatedCluster {
     pub fn partition(&self, left: &[&str], right: &[&str]) {
         let entry = toml::toml! { kind = "partition" };
         let sides = [("left", left), ("right", right)].map(|(key, names)| (key.to_owned(), names.to_vec().into()));
-        let kind = expect(self.scenario().ordered_fault(entry.into_iter().chain(sides).collect())).kind;
+        let kind = or_panic(self.scenario().ordered_fault(entry.into_iter().chain(sides).collect())).kind;
         self.wires.lock().set_fault(&kind, true);
         self.record(kind);
     }
 
     /// Cuts the power of a server, until [`heal`](Self::heal).
     pub async fn crash(&self, server: &str) {
-        let node = expect(self.scenario().server_named(server));
+        let node = or_panic(self.scenario().server_named(server));
         self.record(FaultKind::Crash { node, power: true, moves: false });
         self.agreement.site.carry_out(Order::Machine(Command::Crash { node, power: true })).await;
     }
@@ -216,6 +216,6 @@ fn now_ms() -> u64 {
 }
 
 /// A wrong name is a mistake in the test.
-fn expect<T>(found: Result<T, String>) -> T {
+fn or_panic<T>(found: Result<T, String>) -> T {
     found.unwrap_or_else(|why| panic!("{why}"))
 }

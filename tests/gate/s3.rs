@@ -104,6 +104,9 @@ fn scheduled_backups_are_uploaded_pruned_and_restored() {
     let scheduled =
         |server: &Server| listed(server).into_iter().filter(|url| !foreign.contains(url)).collect::<Vec<_>>();
     let first = wait_for("a backup", TIMEOUT, || scheduled(&server).pop());
+    // Otherwise the two sides of a partition could overwrite each other's backups.
+    let id = cli.ok(&server, "cluster status")["id"].take();
+    assert!(first.ends_with(&format!("Z.{:.8}.backup", id.as_str().unwrap())), "{first}");
     wait_for("it is pruned", TIMEOUT, || {
         let names = scheduled(&server);
         (names.len() == 2 && !names.contains(&first)).then_some(())

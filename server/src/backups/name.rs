@@ -8,42 +8,52 @@ use knot_formats::timestamp::rfc3339;
 
 /// The form of the time in a name, with each digit as 0.
 const TIME_FORM: &str = "00000000T000000Z";
-const CLUSTER_DIGITS: usize = 8;
+const ID_DIGITS: usize = 8;
 /// Begins every name.
 pub(super) const PREFIX: &str = "knot-";
 
 /// The names of one cluster and zone form a *series*, and sort by time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BackupName {
-    /// The start of the cluster's id. In S3, it is that of the server that has begun the series.
+    /// The start of the cluster's id. In S3, it is that of a member.
     pub(crate) cluster: String,
     pub(crate) zone: String,
     time: String,
+    /// In S3, the start of the uploader's id. Both sides of a partition can write a backup in the same second.
+    server: Option<String>,
 }
 
 impl BackupName {
     pub(super) fn new(cluster: &str, zone: &str, at_ms: i64) -> Self {
         // The first 15 characters, such as `20260101T000003`, leave out the milliseconds.
         let time = rfc3339(Wall(at_ms)).replace(['-', ':'], "");
-        Self { cluster: format!("{cluster:.CLUSTER_DIGITS$}"), zone: zone.to_owned(), time: format!("{time:.15}Z") }
+        Self { cluster: shorten(cluster), zone: zone.to_owned(), time: format!("{time:.15}Z"), server: None }
     }
 
     /// Returns `None` for any other name.
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (cluster, rest) = name.strip_prefix(PREFIX)?.strip_suffix(".backup")?.split_once('-')?;
         let (zone, time) = rest.rsplit_once('-')?;
-        if cluster.len() != CLUSTER_DIGITS || time.replace(|c: char| c.is_ascii_digit(), "0") != TIME_FORM {
+        let (time, server) = time.split_once('.').map_or((time, None), |(time, server)| (time, Some(server)));
+        let has_ids = cluster.len() == ID_DIGITS && server.is_none_or(|server| server.len() == ID_DIGITS);
+        if !has_ids || time.replace(|c: char| c.is_ascii_digit(), "0") != TIME_FORM {
             return None;
         }
-        Some(Self { cluster: cluster.to_owned(), zone: zone.to_owned(), time: time.to_owned() })
+        let server = server.map(str::to_owned);
+        Some(Self { cluster: cluster.to_owned(), zone: zone.to_owned(), time: time.to_owned(), server })
     }
 
-    pub(super) fn with_cluster(self, cluster: &str) -> Self {
-        Self { cluster: format!("{cluster:.CLUSTER_DIGITS$}"), ..self }
+    /// The name in S3 of a local backup.
+    pub(super) fn offsite(self, series: &str, server: &str) -> Self {
+        Self { cluster: shorten(series), server: Some(shorten(server)), ..self }
+    }
+
+    pub(super) const fn is_offsite(&self) -> bool {
+        self.server.is_some()
     }
 
     pub(crate) fn is_after(&self, at_ms: i64) -> bool {
-        *self > Self::new(&self.cluster, &self.zone, at_ms)
+        self.time > Self::new(&self.cluster, &self.zone, at_ms).time
     }
 
     pub(super) fn from_path(file: &Path) -> Option<Self> {
@@ -57,6 +67,11 @@ impl BackupName {
 
 impl fmt::Display for BackupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}-{}-{}.backup", self.cluster, self.zone, self.time)
+        let server = self.server.as_ref().map(|server| format!(".{server}")).unwrap_or_default();
+        write!(f, "{PREFIX}{}-{}-{}{server}.backup", self.cluster, self.zone, self.time)
     }
+}
+
+fn shorten(id: &str) -> String {
+    format!("{id:.ID_DIGITS$}")
 }

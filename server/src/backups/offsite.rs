@@ -1,7 +1,7 @@
 //! The series of scheduled backups in a folder of S3.
 //!
 //! A cluster that is set up again has its earlier id, so that id cannot name a series here. Instead, a series takes
-//! the id of the server that begins it, which no other installation has.
+//! the id of a member, which no other installation has.
 //!
 //! The cluster records its uploads, continues their series, and deletes only those. If it loses an entry, through a
 //! crash or a partition, that object stays.
@@ -26,7 +26,7 @@ pub(super) struct Offsite {
     access: S3Access,
     /// At least 1.
     keep: usize,
-    owner: String,
+    uploader: Uploader,
     /// The id in the names.
     series: String,
     /// In the order of the uploads, which a wrong clock does not affect.
@@ -36,6 +36,8 @@ pub(super) struct Offsite {
 /// The server that is about to upload.
 pub(super) struct Uploader {
     node: String,
+    /// Names a new series. It counts the members that are down too, so both sides of a partition choose the same.
+    lowest_member: String,
     /// Identifies its data, and changes with a restore. It is the cluster's id, but all standalone servers share that.
     owner: String,
 }
@@ -61,7 +63,10 @@ pub(super) enum Quality {
 impl Uploader {
     pub(super) fn new(engine: &ServerEngine, is_standalone: bool) -> Self {
         let node = engine.me().record.node.to_string();
-        Self { owner: if is_standalone { node.clone() } else { engine.cluster().to_string() }, node }
+        let members = engine.members().filter(|member| member.is_expected()).map(|member| member.record.node);
+        let lowest_member = members.min().map_or_else(|| node.clone(), |lowest| lowest.to_string());
+        let owner = if is_standalone { node.clone() } else { engine.cluster().to_string() };
+        Self { node, lowest_member, owner }
     }
 }
 
@@ -69,12 +74,13 @@ impl Offsite {
     /// A restored cluster has the `recorded` uploads of the old one, and must leave them.
     pub(super) fn new(place: (S3Url, S3Access), keep: usize, uploader: Uploader, recorded: &[Upload]) -> Self {
         let (folder, access) = place;
-        let Uploader { node, owner } = uploader;
-        let mut uploads: Vec<Upload> = recorded.iter().filter(|upload| upload.owner == owner).cloned().collect();
-        let series = uploads.last().and_then(|last| parse_name(last.object_name())).map_or(node, |name| name.cluster);
+        let mut uploads: Vec<Upload> =
+            recorded.iter().filter(|upload| upload.owner == uploader.owner).cloned().collect();
+        let last = uploads.last().and_then(|last| parse_name(last.object_name()));
+        let series = last.map_or_else(|| uploader.lowest_member.clone(), |name| name.cluster);
 
         uploads.retain(|upload| upload.url == folder.join(upload.object_name()).to_string());
-        Self { folder, access, keep, owner, series, uploads }
+        Self { folder, access, keep, uploader, series, uploads }
     }
 
     /// Whether the last upload is a complete backup of this Unix time or later.
@@ -85,7 +91,8 @@ impl Offsite {
 
     /// Uploads the file unless that has been done, and then deletes the uploads that it supersedes.
     pub(super) fn add(&mut self, file: &Path, quality: Quality) -> Result<(), String> {
-        let name = BackupName::from_path(file).expect("its series has named it").with_cluster(&self.series);
+        let name =
+            BackupName::from_path(file).expect("its series has named it").offsite(&self.series, &self.uploader.node);
         let folder = self.folder.clone();
         let cannot_upload = |error: io::Error| format!("cannot upload {} to {folder}: {error}", file.display());
         // With the suffix, a restore of the newest backup does not choose it.
@@ -95,7 +102,7 @@ impl Offsite {
         let bucket = Bucket::open(&folder, &self.access).map_err(cannot_upload)?;
         if self.uploads.iter().all(|upload| upload.object_name() != name) {
             copy(file, &bucket, &url).map_err(cannot_upload)?;
-            self.uploads.push(Upload { url: url.to_string(), quality, owner: self.owner.clone() });
+            self.uploads.push(Upload { url: url.to_string(), quality, owner: self.uploader.owner.clone() });
             self.uploads.drain(..self.uploads.len().saturating_sub(UPLOADS_MAX.max(2 * self.keep + 1)));
         }
 

@@ -132,7 +132,7 @@ impl Series {
         for entry in fs::read_dir(&self.config.dir)? {
             let path = entry?.path();
             let name = path.file_name().and_then(|name| BackupName::parse(name.to_str()?.strip_suffix(suffix)?));
-            if name.is_some_and(|name| name.has_series_of(&own)) {
+            if name.is_some_and(|name| name.has_series_of(&own) && !name.is_offsite()) {
                 files.push(path);
             }
         }

@@ -96,7 +96,7 @@ fn servers_with_certificates_of_an_authority_are_trusted_by_it() {
     });
     let presented = fingerprint();
 
-    authority.sign("all", "127.0.0.1", |params| params.not_before = SystemTime::now().add(DAYS).into());
+    authority.sign("all", "127.0.0.1", |params| params.not_before = SystemTime::now().add(RENEWAL_TIMEOUT * 3).into());
     wait_for("an early one is named", RENEWAL_TIMEOUT, || servers[0].log().contains("is not valid yet").then_some(()));
     assert_eq!(fingerprint(), presented, "an early one is not presented");
     // The CLI knows the certificate that the server presents, although its file has changed.

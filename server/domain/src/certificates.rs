@@ -39,6 +39,10 @@ enum CertificateError {
         "no cluster key opens the authority that clients trust, so its certificate cannot be renewed: add the former key to `keys` in [server.cluster], or accept a new authority with `knot store remove DATA_DIR certificate` and a restart on every server"
     )]
     Locked,
+    #[error(
+        "no cluster key opens the stored authority, and clients of {0} may still trust it: add the former key to `keys` in [server.cluster], or start that server, or remove it with `knot cluster force-leave`"
+    )]
+    TrustedElsewhere(String),
 }
 
 fn unix_seconds(clock: &Clock) -> u64 {

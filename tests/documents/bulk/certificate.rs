@@ -52,6 +52,10 @@ fn files_on_one_server_reach_the_others() {
     wait_until_trusted(&servers[1], &fs::read_to_string(first.chain).unwrap());
     wait_until_trusted(&servers[1], &fs::read_to_string(sign(2021).chain).unwrap());
     wait_for_status(&servers[1], "19 days: replace cert_file");
+
+    assert!(!servers[1].log().contains("another authority"));
+    Authority::new(dir.path(), "another company").sign("knot", "127.0.0.1", |_| {});
+    wait_for("the peer warns of a new authority", TIMEOUT, || servers[1].log().find("another authority"));
 }
 
 #[test]
@@ -122,6 +126,11 @@ fn a_new_server_creates_no_authority_beside_a_trusted_one_that_may_not_coordinat
         (task["server"] == "n0" && task["last"]["failed"] == true).then_some(())
     });
     wait_until_trusted(&servers[0], &first);
+
+    servers[0].stop();
+    wait_for("it waits for the stopped server too", TIMEOUT, || {
+        servers[1].log().find("clients of n0 may still trust it")
+    });
     assert!(!servers[1].log().contains("clients must trust the new one"));
 }
 

@@ -39,9 +39,15 @@ impl KnownCertificates {
 
     /// Records the certificate in the data folder, and warns if the clients of the earlier one may refuse it.
     pub(super) fn on_installed(&mut self, installed: Candidate) {
-        let after = installed.bundle.issued_by();
-        let Some(before) = self.installed.replace(installed).map(|earlier| earlier.bundle.issued_by()) else { return };
-        if before == after || before == IssuedBy::Server {
+        let bundle = installed.bundle.clone();
+        let Some(earlier) = self.installed.replace(installed) else { return };
+        if earlier.bundle.chain == bundle.chain {
+            return;
+        }
+
+        let before = earlier.bundle.issued_by();
+        let after = bundle.issued_by();
+        if before == IssuedBy::Server || earlier.bundle.has_authority_of(&bundle) {
             return;
         }
 

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use knot_engine::documents::Scope;
+use knot_engine::membership::Status;
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use knot_node::net::BoxedFuture;
 use knot_node::tls::{
@@ -262,6 +263,10 @@ impl SharedCertificate {
         }
 
         if has_unreadable {
+            // A live server that still has the certificate would coordinate in this one's place.
+            if let Some(absent) = self.handle.query(|engine, _| absent_member(engine)).await? {
+                return Err(CertificateError::TrustedElsewhere(absent));
+            }
             tracing::warn!(
                 "no cluster key opens the stored authority: clients must trust the new one that replaces it"
             );
@@ -300,6 +305,12 @@ impl Task for SharedCertificate {
             Ok(if_changed(outcome, last.as_ref()))
         })
     }
+}
+
+/// The name of a member that is not alive, and may return.
+fn absent_member(engine: &ServerEngine) -> Option<String> {
+    let absent = engine.members().find(|member| member.is_expected() && member.status != Status::Alive);
+    absent.map(|member| member.record.name.clone())
 }
 
 /// Returns `None` if the files are unreadable, or do not match.

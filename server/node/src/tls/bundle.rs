@@ -16,6 +16,7 @@ use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 use x509_cert::der::Decode;
 
+use super::files::have_one_authority;
 use super::{CERT_FILE, KEY_FILE, SELF_SIGNED_NAME, TlsError, certificates, provider};
 use crate::storage::write_private;
 
@@ -124,6 +125,13 @@ impl Bundle {
             Some(authority) if name.starts_with(AUTHORITY_NAME) => IssuedBy::Cluster(authority.to_vec()),
             Some(_) | None => IssuedBy::Other,
         }
+    }
+
+    /// Whether clients that trust the authority of one bundle also accept the other.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_authority_of(&self, other: &Self) -> bool {
+        self.certified().zip(other.certified()).is_some_and(|(one, other)| have_one_authority(&one, &other))
     }
 
     /// The form in which rustls presents the bundle. `None` if the key does not match.

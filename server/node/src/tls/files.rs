@@ -10,6 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use x509_cert::der::Decode;
+use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 
 use super::{Identity, TlsError, certificates, fingerprint, pem_error, provider, sample_name};
 
@@ -75,10 +76,11 @@ impl Loaded {
 
     /// Why clients refuse the certificate at this Unix time, whatever name they ask for.
     pub(super) fn fault_of_dates(&self, now_s: u64) -> Option<&'static str> {
-        if self.is_early(now_s) {
+        let validity_s = self.validity_s.as_ref()?;
+        if now_s < *validity_s.start() {
             return Some("is not valid yet");
         }
-        (*self.validity_s.as_ref()?.end() < now_s).then_some("has expired")
+        (*validity_s.end() < now_s).then_some("has expired")
     }
 
     /// Returns `None` if the name or the certificate cannot be parsed.
@@ -86,17 +88,25 @@ impl Loaded {
         let parsed = ParsedCertificate::try_from(self.certified.cert.first()?).ok()?;
         Some(verify_server_name(&parsed, &sample_name(name)?).is_ok())
     }
+}
 
-    /// Whether the two chains lead to an authority of the same name. A public authority alternates between several
-    /// intermediates, so only the end of a chain counts.
-    pub(super) fn has_authority_of(&self, other: &Self) -> bool {
-        let last = |loaded: &Self| x509_cert::Certificate::from_der(loaded.certified.cert.last()?).ok();
-        let (Some(one), Some(other)) = (last(self), last(other)) else { return false };
-        let (one, other) = (one.tbs_certificate(), other.tbs_certificate());
+/// Whether two chains lead to the same authority. A public one alternates between several intermediates, so only the
+/// end of a chain counts.
+pub(super) fn have_one_authority(one: &CertifiedKey, other: &CertifiedKey) -> bool {
+    let last = |chain: &CertifiedKey| x509_cert::Certificate::from_der(chain.cert.last()?).ok();
+    let (Some(one), Some(other)) = (last(one), last(other)) else { return false };
+    let [one, other] = [one.tbs_certificate(), other.tbs_certificate()];
+    if one.issuer() != other.issuer() {
+        return false;
+    }
 
-        // A root, or a self-signed certificate, is itself what clients trust. With a new key, its name means nothing.
-        let are_roots = one.issuer() == one.subject() && other.issuer() == other.subject();
-        one.issuer() == other.issuer()
-            && (!are_roots || one.subject_public_key_info() == other.subject_public_key_info())
+    // An authority that is created again may have its earlier name, but not its key.
+    if one.issuer() == one.subject() && other.issuer() == other.subject() {
+        return one.subject_public_key_info() == other.subject_public_key_info();
+    }
+    let key_ids = [one, other].map(|last| last.get_extension::<AuthorityKeyIdentifier>().ok()??.1.key_identifier);
+    match key_ids {
+        [Some(one), Some(other)] => one == other,
+        [None, _] | [_, None] => true,
     }
 }

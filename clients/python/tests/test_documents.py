@@ -178,6 +178,17 @@ def test_threads_share_a_client(documents: Collection) -> None:
     assert documents.increment("a", "/n").total == 65
 
 
+def test_a_condition_refuses_the_boolean_operators() -> None:
+    for condition in (field("a").eq(2), field("a").not_.includes("x"), any_of("a.eq.1"), all_of("a.eq.1")):
+        with pytest.raises(TypeError, match=r"any_of\(a, b\) for `or`, all_of\(a, b\) for `and`"):
+            _ = condition or field("a").eq(1)
+
+
+def test_a_field_is_not_a_condition() -> None:
+    with pytest.raises(TypeError, match=r"eq\(True\)"):
+        _ = field("done") and field("a").eq(1)
+
+
 def test_call_reaches_other_routes(knot: Client, name: str) -> None:
     knot.call("PUT", f"/api/collections/{name}", {"indexes": ["due"]})
     assert knot.call("GET", f"/api/collections/{name}")["indexes"] == ["due"]

@@ -5,6 +5,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -82,6 +83,19 @@ def test_wrong_settings_fail_at_once_and_show_no_secret(settings: dict[str, Any]
         Client(**settings)
     assert caught.value.kind == "invalid"
     assert "secret" not in str(caught.value)
+
+
+def test_only_https_loads_the_certificates_of_the_system(
+    standalone: Standalone, refusing: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Loading this file would fail.
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "missing.pem"))
+    Client(refusing).close()
+    AsyncClient(refusing)
+
+    monkeypatch.setenv("SSL_CERT_FILE", str(standalone.certificate))
+    with Client([refusing, standalone.url], token=standalone.token) as knot:
+        assert knot.collection(name).count() == 0
 
 
 def test_a_closed_client_takes_no_call(knot: Client, documents: Collection) -> None:

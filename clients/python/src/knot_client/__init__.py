@@ -8,7 +8,7 @@ from ._blocking import Client, Collection, Feed
 from ._bulk import ImportOptions
 from ._client import AsyncClient
 from ._collection import AsyncCollection
-from ._conditions import Field, all_of, any_of, field
+from ._conditions import Condition, Field, all_of, any_of, field
 from ._errors import ErrorKind, KnotError
 from ._events import Changed, Deleted, Event, Interrupted, Left, Reset, SnapshotEnd
 from ._feed import AsyncFeed
@@ -23,6 +23,7 @@ __all__ = [
     "Changed",
     "Client",
     "Collection",
+    "Condition",
     "Conflict",
     "Deleted",
     "Document",

@@ -12,6 +12,7 @@ from itertools import takewhile
 from threading import Lock
 
 from ._errors import KnotError
+from ._process import PerProcess
 
 # The number of its latest writes that a client is sure to read. It remembers as many imported ones besides.
 WRITES_REMEMBERED = 1024
@@ -66,7 +67,8 @@ class Ledger:
     """The writes that a client must be able to read, numbered from 1. Several threads may use it."""
 
     def __init__(self, servers: list[str]) -> None:
-        self._lock = Lock()
+        # A fork can interrupt an update by another thread. Each update is safe to stop after any of its steps.
+        self._lock = PerProcess(Lock)
         self._own: deque[_Write] = deque(maxlen=WRITES_REMEMBERED)
         self._imported: list[_Write] = []
         self._last = 0
@@ -76,7 +78,7 @@ class Ledger:
 
     def export(self) -> str:
         """The client's own writes come last, because an import keeps the last ones."""
-        with self._lock:
+        with self._lock.get():
             return ",".join(write.token for write in (*self._imported, *self._own))
 
     def import_(self, text: str) -> None:
@@ -86,7 +88,7 @@ class Ledger:
             raise KnotError("invalid", "the causal token is malformed")
         wanted = dict.fromkeys(tokens[-WRITES_REMEMBERED:])
 
-        with self._lock:
+        with self._lock.get():
             known = {write.token for write in (*self._imported, *self._own)}
             for token in wanted:
                 if token not in known:
@@ -99,13 +101,13 @@ class Ledger:
             self._imported = [write for write in self._imported if write.number not in forgotten]
 
     def clear(self) -> None:
-        with self._lock:
+        with self._lock.get():
             self._own.clear()
             self._imported.clear()
 
     def dependency(self, path: str) -> Dependency:
         """Returns what a request to `path` depends on, if it begins now."""
-        with self._lock:
+        with self._lock.get():
             path_token = next((write.token for write in reversed(self._own) if write.path == path), None)
             room = TOKENS_PER_REQUEST - (path_token is not None)
             latest = self._after(max(self._superseded, self._last - room))
@@ -113,12 +115,12 @@ class Ledger:
             return Dependency(self._last, carried, None if path_token in carried else path_token)
 
     def incarnation(self, server: str) -> Incarnation:
-        with self._lock:
+        with self._lock.get():
             return Incarnation(server, self._progress[server].epoch)
 
     def observe_run(self, server: str, run: str) -> None:
         """Notes the id of a server's start. Each new run after the first must confirm all writes again."""
-        with self._lock:
+        with self._lock.get():
             progress = self._progress[server]
             if run in progress.runs:
                 return
@@ -129,7 +131,7 @@ class Ledger:
 
     def next_check(self, incarnation: Incarnation, request: Dependency) -> Dependency | None:
         """Returns the next tokens to confirm, or `None` if the request's header suffices or the server has restarted."""
-        with self._lock:
+        with self._lock.get():
             progress = self._progress[incarnation.server]
             if progress.epoch != incarnation.epoch:
                 return None
@@ -144,7 +146,7 @@ class Ledger:
 
     def confirm(self, incarnation: Incarnation, served: Dependency) -> None:
         """Notes that a server has served a request that depended on `served`, and so holds those writes."""
-        with self._lock:
+        with self._lock.get():
             progress = self._progress[incarnation.server]
             if progress.epoch == incarnation.epoch:
                 progress.confirmed = max(progress.confirmed, served.up_to)
@@ -153,7 +155,7 @@ class Ledger:
         """Remembers the token that a server has returned for a write."""
         if not _TOKEN.fullmatch(token):
             return
-        with self._lock:
+        with self._lock.get():
             self._superseded = max(self._superseded, request.up_to)
             self._last += 1
             self._own.append(_Write(self._last, token, incarnation, path))

@@ -55,9 +55,10 @@ class BaseClient:
         seconds = to_seconds("timeout", timeout)
         ledger = Ledger(urls)
         ledger.import_(causal_token)
+        tls = _tls(cacert, urls)
 
         try:
-            transport = self._transport_type(_tls(cacert), proxy)
+            transport = self._transport_type(tls, proxy)
         except (ValueError, httpx2.InvalidURL):
             # The message of that error may quote the proxy's password.
             raise KnotError("invalid", "the proxy is not a URL such as http://proxy.internal:3128") from None
@@ -91,7 +92,7 @@ class BaseClient:
 
 
 class AsyncClient(BaseClient):
-    """A client for asyncio or Trio. The tasks of one event loop may share it. Close it, or use `async with`."""
+    """A client for asyncio or Trio. Several tasks and event loops may share it. Close it, or use `async with`."""
 
     _transport_type = AsyncTransport
 
@@ -136,13 +137,17 @@ def _is_server_url(text: str) -> bool:
     return bool(re.fullmatch(r"https?://[^/?#\s]+", text) and url.host and has_valid_port)
 
 
-def _tls(cacert: str | os.PathLike[str] | ssl.SSLContext | None) -> ssl.SSLContext | bool:
-    """`True` stands for the system's certificates."""
-    if cacert is None:
-        return True
+def _tls(cacert: str | os.PathLike[str] | ssl.SSLContext | None, urls: list[str]) -> ssl.SSLContext:
     if isinstance(cacert, ssl.SSLContext):
         return cacert
+    # Loading the system's certificates takes about 50 ms. An HTTPS proxy does not use this context.
+    if cacert is None and any(url.startswith("https:") for url in urls):
+        return httpx2.create_ssl_context()
+
+    # This context trusts only the certificates that it loads.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if cacert is None:
+        return context
     try:
         context.load_verify_locations(cacert)
     except OSError as error:

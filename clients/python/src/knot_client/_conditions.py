@@ -2,11 +2,24 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import NoReturn
 
 from ._errors import KnotError
 from ._json import encode_json
 
 Operand = str | int | float | bool | None
+
+
+class Condition(str):
+    """The text of a condition for `where`. It has no truth value, because `a or b` would silently drop `b`."""
+
+    __slots__ = ()
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError(
+            "a condition has no truth value; write any_of(a, b) for `or`, all_of(a, b) for `and`, "
+            "and field(name).not_ for `not`"
+        )
 
 
 def field(name: str | int, *nested: str | int) -> "Field":
@@ -17,14 +30,14 @@ def field(name: str | int, *nested: str | int) -> "Field":
     return Field(".".join(map(_quote, (name, *nested))))
 
 
-def any_of(*conditions: str) -> str:
+def any_of(*conditions: str) -> Condition:
     """Holds if at least one of the conditions does."""
-    return f"or({','.join(conditions)})"
+    return Condition(f"or({','.join(conditions)})")
 
 
-def all_of(*conditions: str) -> str:
-    """Holds if all of the conditions do. It is needed only inside `any_of`."""
-    return f"and({','.join(conditions)})"
+def all_of(*conditions: str) -> Condition:
+    """Holds if all of the conditions do. A list for `where` has the same meaning."""
+    return Condition(f"and({','.join(conditions)})")
 
 
 @dataclass(frozen=True)
@@ -39,55 +52,55 @@ class Field:
         """The condition that follows selects exactly the other documents, including those without the field."""
         return Field(self._path, not self._is_negated)
 
-    def eq(self, value: Operand) -> str:
+    def eq(self, value: Operand) -> Condition:
         """The field has this type and value."""
         return self._condition("eq", _quote(value))
 
-    def neq(self, value: Operand) -> str:
+    def neq(self, value: Operand) -> Condition:
         """The field is anything else, or is missing."""
         return self._condition("neq", _quote(value))
 
-    def lt(self, value: str | float) -> str:
+    def lt(self, value: str | float) -> Condition:
         """The field has the type of `value`, and is less."""
         return self._condition("lt", _quote(value))
 
-    def lte(self, value: str | float) -> str:
+    def lte(self, value: str | float) -> Condition:
         """The field has the type of `value`, and is less or equal."""
         return self._condition("lte", _quote(value))
 
-    def gt(self, value: str | float) -> str:
+    def gt(self, value: str | float) -> Condition:
         """The field has the type of `value`, and is greater."""
         return self._condition("gt", _quote(value))
 
-    def gte(self, value: str | float) -> str:
+    def gte(self, value: str | float) -> Condition:
         """The field has the type of `value`, and is greater or equal."""
         return self._condition("gte", _quote(value))
 
-    def in_(self, values: Iterable[Operand]) -> str:
+    def in_(self, values: Iterable[Operand]) -> Condition:
         """The field equals one of the values."""
         return self._condition("in", f"({_quote_all(values)})")
 
-    def contains_all(self, values: Iterable[Operand]) -> str:
+    def contains_all(self, values: Iterable[Operand]) -> Condition:
         """The field is an array that contains all of the values."""
         return self._condition("cs", f"{{{_quote_all(values)}}}")
 
-    def is_null(self) -> str:
+    def is_null(self) -> Condition:
         """The field is null or missing."""
         return self._condition("is", "null")
 
-    def is_missing(self) -> str:
+    def is_missing(self) -> Condition:
         """The document has no such field."""
         return self._condition("is", "missing")
 
-    def like(self, pattern: str, *, ignore_case: bool = False) -> str:
+    def like(self, pattern: str, *, ignore_case: bool = False) -> Condition:
         """The field fits a pattern in which `*` stands for any text. For a user's text, call `includes`."""
         return self._condition("ilike" if ignore_case else "like", _quote(pattern))
 
-    def starts_with(self, text: str, *, ignore_case: bool = False) -> str:
+    def starts_with(self, text: str, *, ignore_case: bool = False) -> Condition:
         """The field is a string that begins with this text."""
         return self.like(f"{_escape_wildcards(text)}*", ignore_case=ignore_case)
 
-    def includes(self, text: str, *, ignore_case: bool = False) -> str:
+    def includes(self, text: str, *, ignore_case: bool = False) -> Condition:
         """The field is a string that contains this text."""
         return self.like(f"*{_escape_wildcards(text)}*", ignore_case=ignore_case)
 
@@ -99,11 +112,14 @@ class Field:
         """Sorts by the field, with the greatest value first."""
         return f"{self._path}.desc"
 
+    def __bool__(self) -> NoReturn:
+        raise TypeError("a field has no truth value; write a condition, such as field(name).eq(True)")
+
     def __str__(self) -> str:
         return self._path
 
-    def _condition(self, operator: str, operand: str) -> str:
-        return f"{self._path}.{'not.' if self._is_negated else ''}{operator}.{operand}"
+    def _condition(self, operator: str, operand: str) -> Condition:
+        return Condition(f"{self._path}.{'not.' if self._is_negated else ''}{operator}.{operand}")
 
 
 def _quote(value: object) -> str:

@@ -96,7 +96,7 @@ class Route:
     async def send(self, request: Request, finish: Callable[[Response], Awaitable[T]]) -> T:
         """`finish` takes a successful response. If it fails, the response counts as lost."""
         call = _Call(self.cluster, request)
-        async with self.cluster.transport.calls:
+        async with await self.cluster.transport.call_limit():
             if self.cluster.is_closed:
                 raise KnotError("closed", "the client is closed")
             try:

@@ -151,6 +151,10 @@ class AsyncFeed:
     async def _receive(self) -> None:
         assert self._connection is not None
         response, parser = self._connection
+        if not response.is_readable_here():
+            # The next step resumes from the position, on a connection of this process and event loop.
+            await self._disconnect()
+            return
         piece = await response.read()
         if piece is None:
             raise broken_connection(response.server, "has closed the feed")

@@ -4,6 +4,8 @@ Both forms use the connection pool of httpx2 without its client. So they follow 
 proxy or credentials from the environment.
 """
 
+import asyncio
+import inspect
 import socket
 import ssl
 import threading
@@ -11,11 +13,14 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from functools import partial
 
 import anyio
+import anyio.lowlevel
 import httpx2
 
 from ._errors import KnotError, NoResponse, broken_connection
+from ._process import PerProcess, current_process
 
 # Further calls wait. A server accepts 768 connections from one address. An open feed does not count.
 CALLS_MAX = 128
@@ -23,8 +28,12 @@ CALLS_MAX = 128
 IDLE_SECONDS_MAX = 30
 CONNECT_SECONDS_MAX = 5
 RESPONSE_BYTES_MAX = 128 << 20
+# An async client keeps the connections of this many event loops that have stopped, but may run again.
+STOPPED_LOOPS_MAX = 8
 
 _LIMITS = httpx2.Limits(max_connections=None, max_keepalive_connections=CALLS_MAX, keepalive_expiry=IDLE_SECONDS_MAX)
+# The responses of ancestors that this process has closed. Their finalizers would use the ancestors' pools and locks.
+_inherited_responses: list["Response"] = []
 
 
 class Response(ABC):
@@ -36,13 +45,28 @@ class Response(ABC):
         self.headers = response.headers
         self._request = request
         self._response = response
+        self._process = current_process()
+
+    def is_readable_here(self) -> bool:
+        """Only the process and the event loop that have sent the request may read the response."""
+        return self._process == current_process()
 
     @abstractmethod
     async def read(self) -> bytes | None:
         """Returns the next piece of the body, or `None` at its end."""
 
     @abstractmethod
-    async def close(self) -> None: ...
+    async def _release(self) -> None: ...
+
+    async def close(self) -> None:
+        """Releases the connection. In a forked child, it leaves the connection to the parent."""
+        if self._process != current_process():
+            _inherited_responses.append(self)
+        elif self.is_readable_here():
+            await self._release()
+        else:
+            # Only its own event loop can close the socket.
+            self.interrupt()
 
     async def content(self, seconds_max: float) -> bytes:
         """Reads the whole body, and closes the response."""
@@ -65,6 +89,9 @@ class Response(ABC):
 
     def interrupt(self) -> None:
         """Ends a `read` that waits in another thread or task. Closing the socket would not wake it."""
+        # A shutdown in a forked child would end the connection for the parent too.
+        if self._process != current_process():
+            return
         with suppress(OSError):
             self._response.extensions["network_stream"].get_extra_info("socket").shutdown(socket.SHUT_RDWR)
 
@@ -72,11 +99,12 @@ class Response(ABC):
 class Transport(ABC):
     """Sends requests and waits. Each failure of the network is a `NoResponse`."""
 
-    calls: AbstractAsyncContextManager[object]
-    """A call holds it while it runs, which enforces `CALLS_MAX`."""
+    @abstractmethod
+    def __init__(self, tls: ssl.SSLContext, proxy: str | None) -> None: ...
 
     @abstractmethod
-    def __init__(self, tls: ssl.SSLContext | bool, proxy: str | None) -> None: ...
+    async def call_limit(self) -> AbstractAsyncContextManager[object]:
+        """Returns the semaphore that a call holds while it runs, which enforces `CALLS_MAX`."""
 
     @abstractmethod
     async def send(self, server: str, request: httpx2.Request) -> Response: ...
@@ -94,49 +122,122 @@ def http_request(method: str, url: str, headers: dict[str, str], body: bytes | N
 
 
 class AsyncTransport(Transport):
-    def __init__(self, tls: ssl.SSLContext | bool, proxy: str | None) -> None:
-        self.calls = anyio.Semaphore(CALLS_MAX, fast_acquire=True)
-        self._pool = httpx2.AsyncHTTPTransport(verify=tls, proxy=proxy, limits=_LIMITS)
+    """A connection belongs to the event loop that has opened it, so each loop of each process has its own pool."""
+
+    def __init__(self, tls: ssl.SSLContext, proxy: str | None) -> None:
+        self._create_connections = partial(httpx2.AsyncHTTPTransport, verify=tls, proxy=proxy, limits=_LIMITS)
+        # An invalid proxy must fail here, and not at the first call.
+        self._create_connections()
+        self._pools = PerProcess[dict[object, _LoopPool]](dict)
+
+    async def call_limit(self) -> AbstractAsyncContextManager[object]:
+        return (await self._pool()).calls
 
     async def send(self, server: str, request: httpx2.Request) -> Response:
+        pool = await self._pool()
         with _network_errors(server):
-            return _AsyncResponse(server, request, await self._pool.handle_async_request(request))
+            return _AsyncResponse(server, request, await pool.connections.handle_async_request(request))
 
     async def sleep(self, seconds: float) -> None:
         await anyio.sleep(seconds)
 
     async def close(self) -> None:
-        with anyio.CancelScope(shield=True):
-            await self._pool.aclose()
+        pools = self._pools.get()
+        own = pools.get(_current_loop())
+        pools.clear()
+        if own:
+            await own.close()
+
+    async def _pool(self) -> "_LoopPool":
+        pools = self._pools.get()
+        loop = _current_loop()
+        pool = pools.get(loop)
+        if pool is None or pool.is_closed():
+            _drop_unused(pools)
+            pool = pools[loop] = _LoopPool(self._create_connections())
+            await pool.open()
+        return pool
 
 
 class BlockingTransport(Transport):
-    """Its coroutines block instead of suspending, so they need no event loop."""
+    """Its coroutines block instead of suspending, so they need no event loop. Each process has its own pool."""
 
-    def __init__(self, tls: ssl.SSLContext | bool, proxy: str | None) -> None:
-        self.calls = _BlockingSemaphore(CALLS_MAX)
-        self._pool = httpx2.HTTPTransport(verify=tls, proxy=proxy, limits=_LIMITS)
+    def __init__(self, tls: ssl.SSLContext, proxy: str | None) -> None:
+        self._calls = PerProcess(partial(_BlockingSemaphore, CALLS_MAX))
+        self._pool = PerProcess(partial(httpx2.HTTPTransport, verify=tls, proxy=proxy, limits=_LIMITS))
+
+    async def call_limit(self) -> AbstractAsyncContextManager[object]:
+        return self._calls.get()
 
     async def send(self, server: str, request: httpx2.Request) -> Response:
         with _network_errors(server):
-            return _BlockingResponse(server, request, self._pool.handle_request(request))
+            return _BlockingResponse(server, request, self._pool.get().handle_request(request))
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - this transport blocks on purpose
 
     async def close(self) -> None:
-        self._pool.close()
+        self._pool.get().close()
+
+
+class _LoopPool:
+    """The connections of one event loop. That loop closes them when it shuts down, or when the pool is dropped.
+
+    Neither asyncio nor Trio has a hook for this, but both close a suspended async generator at those two times.
+    """
+
+    def __init__(self, connections: httpx2.AsyncHTTPTransport) -> None:
+        self.calls = anyio.Semaphore(CALLS_MAX, fast_acquire=True)
+        self.connections = connections
+        self._lifetime = _close_afterwards(connections)
+
+    async def open(self) -> None:
+        await anext(self._lifetime)
+
+    async def close(self) -> None:
+        await self._lifetime.aclose()
+
+    def is_closed(self) -> bool:
+        return inspect.isasyncgen(self._lifetime) and self._lifetime.ag_frame is None
+
+
+async def _close_afterwards(connections: httpx2.AsyncHTTPTransport) -> AsyncGenerator[None]:
+    process = current_process()
+    try:
+        yield
+    finally:
+        if process == current_process():
+            with anyio.CancelScope(shield=True):
+                await connections.aclose()
+
+
+def _drop_unused(pools: dict[object, _LoopPool]) -> None:
+    """Drops the closed pools. A program can abandon an asyncio loop without a shutdown, so those have a limit."""
+    for loop, pool in pools.copy().items():
+        is_stopped = isinstance(loop, asyncio.AbstractEventLoop) and not loop.is_running()
+        if pool.is_closed() or (is_stopped and len(pools) >= STOPPED_LOOPS_MAX):
+            pools.pop(loop, None)
+
+
+def _current_loop() -> object:
+    return anyio.lowlevel.current_token().native_token
 
 
 class _AsyncResponse(Response):
-    _pieces: AsyncIterator[bytes] | None = None
+    def __init__(self, server: str, request: httpx2.Request, response: httpx2.Response) -> None:
+        super().__init__(server, request, response)
+        self._loop = _current_loop()
+        self._pieces: AsyncIterator[bytes] | None = None
+
+    def is_readable_here(self) -> bool:
+        return super().is_readable_here() and self._loop is _current_loop()
 
     async def read(self) -> bytes | None:
         self._pieces = self._pieces or self._response.aiter_raw()
         with _network_errors(self.server):
             return await anext(self._pieces, None)
 
-    async def close(self) -> None:
+    async def _release(self) -> None:
         with anyio.CancelScope(shield=True):
             if isinstance(self._pieces, AsyncGenerator):
                 await self._pieces.aclose()
@@ -151,7 +252,7 @@ class _BlockingResponse(Response):
         with _network_errors(self.server):
             return next(self._pieces, None)
 
-    async def close(self) -> None:
+    async def _release(self) -> None:
         if isinstance(self._pieces, Generator):
             self._pieces.close()
         self._response.close()

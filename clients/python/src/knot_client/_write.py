@@ -26,7 +26,8 @@ class WriteOptions(TypedDict, total=False):
     """The version that you have edited: an etag, `Written.base` of your previous edit, or `"none"` if you had no such
     document. The write applies to that version, and merges with everything since."""
     replicas: int | None
-    """Also waits until this many other servers hold the write. Check `Written.replicated`."""
+    """Also waits until this many other servers hold the write. If `replicas_timeout` passes first, the call still
+    succeeds, and `Written.replicated` is false."""
     replicas_timeout: Duration
     """How long to wait for `replicas`: 5 s by default, and at most 60 s."""
     idempotency_key: str | None

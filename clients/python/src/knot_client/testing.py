@@ -89,6 +89,8 @@ class Cluster:
             headers={"authorization": f"Bearer {self.token}"},
             timeout=WAIT_SECONDS_MAX,
             trust_env=False,
+            # A forked child of the test would share an idle connection.
+            limits=httpx2.Limits(max_keepalive_connections=0),
         )
 
     @property

@@ -32,7 +32,8 @@ const DATAGRAMS_IN_FLIGHT_MAX: usize = 1 << 16;
 /// Further streams are refused.
 const STREAMS_MAX: usize = 4_096;
 const BREAKS_MAX: usize = 256;
-const STALL_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often waiting bytes look whether their fault has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Forwards until it is dropped.
 #[derive(Debug)]
@@ -49,12 +50,21 @@ struct Routes {
     links: Shared<Links>,
     site: Arc<LoopbackSite>,
     addresses: Arc<[SocketAddr]>,
+    /// For each server, when the latest fault that has delayed its bytes ended.
+    relieved: Shared<Vec<Instant>>,
     /// Announces the faults that hit the streams which exist at that moment.
     breaks: broadcast::Sender<FaultKind>,
 }
 
 /// A sender and a receiver.
 type Link = (usize, usize);
+
+/// The times of some bytes on a link, under the faults that were active when they were sent.
+#[derive(Clone, Copy)]
+struct Flight {
+    sent: Instant,
+    arrives: Instant,
+}
 
 impl Relay {
     pub(super) async fn start(scenario: &Scenario, site: &Arc<LoopbackSite>) -> Result<Self, Unready> {
@@ -67,6 +77,7 @@ impl Relay {
             links: Shared::new(Links::new(scenario.seed, &scenario.network, &scenario.nodes)),
             site: site.clone(),
             addresses: site.cluster_addresses().into(),
+            relieved: Shared::new(vec![Instant::ZERO; scenario.nodes.len()]),
             breaks: broadcast::Sender::new(BREAKS_MAX),
         };
         let mut tasks = JoinSet::new();
@@ -82,12 +93,29 @@ impl Relay {
             // There may be no stream.
             let _ = self.routes.breaks.send(kind.clone());
         }
+
+        let delays = matches!(
+            kind,
+            FaultKind::Lag { .. } | FaultKind::Gray { .. } | FaultKind::Throttle { .. } | FaultKind::Loss(_)
+        );
+        if delays && !on {
+            self.routes.relieve(&kind.nodes());
+        }
     }
 }
 
 impl Routes {
     fn link(&self, [from, to]: [u8; 2]) -> Option<Link> {
         (usize::from(from.max(to)) < self.addresses.len()).then_some((from.into(), to.into()))
+    }
+
+    /// Lets the waiting bytes of these servers pass, or those of all if `nodes` is empty. Otherwise a slow link would
+    /// outlast its fault by as long as its queue takes.
+    fn relieve(&self, nodes: &[usize]) {
+        for node in (0..self.addresses.len()).filter(|node| nodes.is_empty() || nodes.contains(node)) {
+            self.relieved.lock()[node] = self.site.now();
+            self.links.lock().clear_queues(node);
+        }
     }
 
     async fn forward_datagrams(self, socket: Arc<UdpSocket>) {
@@ -120,7 +148,7 @@ impl Routes {
                 Ok((dialer, _)) if streams.len() < STREAMS_MAX => drop(streams.spawn(self.clone().carry(dialer))),
                 Ok(_) => {}
                 // The process may have run out of files.
-                Err(_) => sleep(STALL_POLL_INTERVAL).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -160,10 +188,10 @@ impl Routes {
     }
 
     async fn connect(&self, link @ (from, to): Link) -> io::Result<TcpStream> {
-        let round_trip = async |link| self.arrive(link, self.arrival(link, 0)).await;
-        round_trip(link).await?;
+        let cross = async |link| self.arrive(link, self.send(link, 0)).await;
+        cross(link).await?;
         let target = TcpStream::connect(self.addresses[to]).await;
-        round_trip((to, from)).await?;
+        cross((to, from)).await?;
         target
     }
 
@@ -174,15 +202,15 @@ impl Routes {
             let mut buffer = vec![0; CHUNK_BYTES];
             loop {
                 let length = from.read(&mut buffer).await.unwrap_or_default();
-                let chunk = (self.arrival(link, length), buffer[..length].to_vec());
+                let chunk = (self.send(link, length), buffer[..length].to_vec());
                 if sender.send(chunk).await.is_err() || length == 0 {
                     return Ok(());
                 }
             }
         };
         let write = async {
-            while let Some((at, bytes)) = in_flight.recv().await {
-                self.arrive(link, at).await?;
+            while let Some((flight, bytes)) = in_flight.recv().await {
+                self.arrive(link, flight).await?;
                 if bytes.is_empty() {
                     break;
                 }
@@ -193,16 +221,29 @@ impl Routes {
         tokio::try_join!(read, write).map(drop)
     }
 
-    fn arrival(&self, link: Link, bytes: usize) -> Instant {
-        self.links.lock().carry_bytes(link, bytes, self.site.now())
+    fn send(&self, link: Link, bytes: usize) -> Flight {
+        let sent = self.site.now();
+        Flight { sent, arrives: self.links.lock().carry_bytes(link, bytes, sent) }
     }
 
-    /// Waits until `at`, and then for as long as the link stalls.
-    async fn arrive(&self, (from, to): Link, at: Instant) -> io::Result<()> {
-        self.site.sleep_until(at).await;
+    /// When the bytes arrive, as far as is known now.
+    fn due(&self, (from, to): Link, flight: Flight) -> Instant {
+        let relieved = [from, to].map(|node| self.relieved.lock()[node]).into_iter().max().unwrap_or(Instant::ZERO);
+        if relieved <= flight.sent {
+            return flight.arrives;
+        }
+        flight.arrives.min(relieved + self.links.lock().base_latency(from, to))
+    }
+
+    /// Waits until the bytes are due, and then for as long as the link stalls.
+    async fn arrive(&self, link @ (from, to): Link, flight: Flight) -> io::Result<()> {
+        while self.due(link, flight) > self.site.now() {
+            self.site.sleep_until(self.due(link, flight).min(self.site.now() + POLL_INTERVAL)).await;
+        }
+
         let unstalled = async {
             while self.links.lock().stalls(from, to) {
-                sleep(STALL_POLL_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         Ok(timeout(STREAM_TIMEOUT, unstalled).await?)

@@ -379,6 +379,15 @@ impl Links {
         self.departs(from, to, bytes, now) + self.stream_latency(from, to)
     }
 
+    /// Forgets how long the queues behind a server's rate limits are.
+    #[cfg(feature = "l3")]
+    pub(crate) fn clear_queues(&mut self, node: usize) {
+        self.uplinks[node].busy_until = Instant::ZERO;
+        for link in self.links[node].values_mut() {
+            link.busy_until = Instant::ZERO;
+        }
+    }
+
     /// Draws the one-way latency of stream data, including retransmissions.
     fn stream_latency(&mut self, from: usize, to: usize) -> Duration {
         if from == to {

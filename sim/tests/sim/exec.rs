@@ -124,6 +124,21 @@ fn a_program_meets_the_faults_of_the_scenario_and_its_own() {
 }
 
 #[test]
+fn the_bytes_that_a_fault_has_delayed_pass_when_it_ends() {
+    let run = Run::start("exec-delays", REGIONS);
+    for fault in [
+        json!({"kind": "throttle", "node": "london", "bytes_per_s": 1, "queue_bytes": 64_000}),
+        json!({"kind": "lag", "node": "virginia", "extra_ms": 60_000}),
+    ] {
+        run.control("POST /faults", &fault, 201);
+        assert_eq!(run.patch(0, fault["kind"].as_str().unwrap(), 300), 0);
+        run.control("DELETE /faults", &Value::Null, 204);
+        assert_eq!(run.patch(0, &format!("after {}", fault["kind"]), 30_000), 1);
+    }
+    assert_eq!(run.finish(0).0, 0);
+}
+
+#[test]
 fn the_loss_of_an_acknowledged_write_fails_the_run() {
     let run = Run::start("exec-loss", REGIONS);
     let kept = run.control("GET /", &Value::Null, 200)["folder"].as_str().unwrap().to_owned();

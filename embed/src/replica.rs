@@ -19,15 +19,10 @@ pub(crate) struct Replica {
     pub(crate) zone: Arc<str>,
     pub(crate) address: String,
     handle: Handle,
-    /// `None` if the simulator runs the node.
-    supervisor: Option<Supervisor>,
-}
-
-/// The channels to the task that owns the node.
-#[derive(Debug)]
-struct Supervisor {
-    stop: watch::Sender<bool>,
-    ending: watch::Receiver<Option<Ending>>,
+    /// Becomes true at the first call of `close`.
+    is_closed: watch::Sender<bool>,
+    /// Comes from the task that owns the node. `None` if the simulator runs the node.
+    ending: Option<watch::Receiver<Option<Ending>>>,
 }
 
 impl Replica {
@@ -41,34 +36,50 @@ impl Replica {
         let handle = node.handle();
         tasks.spawn(handle.clone().backfill_values());
 
-        let (stop, stop_asked) = watch::channel(false);
+        let (is_closed, stop_asked) = watch::channel(false);
         let (end, ending) = watch::channel(None);
         tokio::spawn(async move { end.send_replace(Some(supervise(node, tasks, storage, stop_asked).await)) });
-        Ok(Self { zone, address, handle, supervisor: Some(Supervisor { stop, ending }) })
+        Ok(Self { zone, address, handle, is_closed, ending: Some(ending) })
     }
 
     /// Stands for a node that another owner runs.
     pub(crate) async fn from_handle(handle: Handle) -> Result<Self, Error> {
         let record = handle.own_record().await.map_err(Error::from_stopped)?;
         let address = record.addresses.first().map(ToString::to_string).unwrap_or_default();
-        Ok(Self { zone: record.zone.as_str().into(), address, handle, supervisor: None })
+        Ok(Self {
+            zone: record.zone.as_str().into(),
+            address,
+            handle,
+            is_closed: watch::Sender::new(false),
+            ending: None,
+        })
     }
 
     /// Fails once the node has stopped, although its handle could still read stored values.
     pub(crate) fn handle(&self) -> Result<&Handle, Error> {
-        if self.handle.is_running() {
+        if self.handle.is_running() && !*self.is_closed.borrow() {
             return Ok(&self.handle);
         }
 
-        match self.supervisor.as_ref().and_then(|supervisor| supervisor.ending.borrow().clone()) {
+        match self.ending.as_ref().and_then(|ending| ending.borrow().clone()) {
             Some(Err(why)) => Err(Error::Failed(why)),
             Some(Ok(())) | None => Err(Error::Closed),
         }
     }
 
+    /// Waits until [`Replica::handle`] fails.
+    pub(crate) async fn stopped(&self) {
+        let mut is_closed = self.is_closed.subscribe();
+        tokio::select! {
+            biased;
+            _ = is_closed.wait_for(|is_closed| *is_closed) => {}
+            () = self.handle.stopped() => {}
+        }
+    }
+
     pub(crate) async fn close(&self) -> Result<(), Error> {
-        let Some(Supervisor { stop, ending }) = &self.supervisor else { return Ok(()) };
-        stop.send_replace(true);
+        self.is_closed.send_replace(true);
+        let Some(ending) = &self.ending else { return Ok(()) };
 
         // The task ends without a word only if its runtime shuts down.
         let ended = ending.clone().wait_for(Option::is_some).await.map_err(|_| Error::Closed)?.clone();
@@ -87,6 +98,7 @@ async fn supervise(
     let mut running = node.spawn(stopping);
     let stop_when_due = async {
         let panic = tokio::select! {
+            biased;
             _ = stop_asked.wait_for(|is_asked| *is_asked) => None,
             panic = first_panic(&mut tasks) => Some(panic),
         };
@@ -95,6 +107,7 @@ async fn supervise(
     };
 
     let stopped = tokio::select! {
+        biased;
         stopped = &mut running => stopped,
         panic = stop_when_due => {
             let stopped = running.await;

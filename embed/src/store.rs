@@ -156,13 +156,18 @@ impl Store {
     /// Says goodbye to the peers, and releases the address and the folder. All clones then fail with
     /// [`Error::Closed`].
     ///
-    /// Dropping the last clone does the same in the background. A program that ends without either loses no write.
+    /// Dropping the last clone does the same in the background, so the folder stays locked for a moment. A program
+    /// that ends without either loses no write.
     pub async fn close(&self) -> Result<(), Error> {
         self.replica.close().await
     }
 
     pub(crate) fn handle(&self) -> Result<&Handle, Error> {
         self.replica.handle()
+    }
+
+    pub(crate) async fn stopped(&self) {
+        self.replica.stopped().await;
     }
 
     pub(crate) async fn read<T: DeserializeOwned>(&self, id: &DocumentId) -> Result<Option<T>, Error> {

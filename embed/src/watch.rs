@@ -57,7 +57,7 @@ impl<T: DeserializeOwned> Watch<T> {
         while feed.unread.is_empty() {
             tokio::select! {
                 biased;
-                () = self.store.handle()?.stopped() => return Err(Error::Closed),
+                () = self.store.stopped() => return Err(Error::Closed),
                 filled = feed.fill() => filled?,
             }
         }

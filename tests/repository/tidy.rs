@@ -167,7 +167,7 @@ fn the_engine_reads_no_clock_and_iterates_over_no_hash_map() {
 #[test]
 fn simulated_code_selects_in_a_fixed_order() {
     const SIMULATED: [&str; 7] = [
-        "embed/src/watch.rs",
+        "embed/src",
         "server/node/src",
         "server/domain/src",
         "server/routes/src",

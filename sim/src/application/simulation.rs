@@ -60,7 +60,11 @@ pub fn simulate(scenario: &str) -> Simulation {
 
 impl Simulation {
     /// Sets the seeds to run, which vary the latencies, the losses and the replicas' ids. Defaults to `0..10`.
+    ///
+    /// # Panics
+    /// If the range is empty, because the test would pass without a run.
     pub fn seeds(self, seeds: Range<u64>) -> Self {
+        assert!(!seeds.is_empty(), "the range of seeds {seeds:?} is empty");
         Self { seeds, ..self }
     }
 
@@ -109,7 +113,8 @@ fn describe(played: &Played, violation: &Violation) -> String {
     let failure = match violation.detail.strip_prefix(Violation::ON_NO_SERVER) {
         Some(message) => format!("seed {seed} failed at {}: {message}", Instant::from_micros(violation.at_us)),
         None if violation.invariant == Invariant::Progress => {
-            format!("seed {seed} failed: the test still waits at {}", Instant::from_micros(violation.at_us))
+            let at = Instant::from_micros(violation.at_us);
+            format!("seed {seed} failed: the test still waits at {at}, perhaps for the store of a server that is down")
         }
         None => {
             format!("seed {seed} failed: {violation}\nn{} is {}", violation.node, scenario.nodes[violation.node].name)

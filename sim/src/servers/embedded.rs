@@ -20,7 +20,6 @@ use super::wires::Wires;
 use super::{Planted, server_log};
 use crate::checker::{Invariant, Violation};
 use crate::harness::agreement::Agreement;
-use crate::harness::site::Order;
 use crate::harness::{self, Command, Inspector, SharedSite, at_ms, living};
 use crate::observation::watch::{Observed, Observer};
 use crate::primitives::shared::Shared;
@@ -40,6 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub struct SimulatedCluster {
     hosts: Vec<Host>,
     wires: Wires,
+    commands: Shared<VecDeque<Command>>,
     agreement: Agreement,
     ordered: Shared<OrderedFaults>,
 }
@@ -102,11 +102,11 @@ impl SimulatedCluster {
         self.record(kind);
     }
 
-    /// Cuts the power of a server, until [`heal`](Self::heal).
-    pub async fn crash(&self, server: &str) {
+    /// Cuts the power of a server, until [`heal`](Self::heal). None of its code runs after this call.
+    pub fn crash(&self, server: &str) {
         let node = or_panic(self.scenario().server_named(server));
         self.record(FaultKind::Crash { node, power: true, moves: false });
-        self.agreement.site.carry_out(Order::Machine(Command::Crash { node, power: true })).await;
+        self.commands.lock().push_back(Command::Crash { node, power: true });
     }
 
     /// Ends the faults that the test has ordered, and waits for the end of the scenario's. It returns once all servers
@@ -114,7 +114,7 @@ impl SimulatedCluster {
     pub async fn heal(&self) {
         while let Some(kind) = self.end_next() {
             if let FaultKind::Crash { node, .. } = kind {
-                self.agreement.site.carry_out(Order::Machine(Command::Release(node))).await;
+                self.commands.lock().push_back(Command::Release(node));
             } else {
                 self.wires.lock().set_fault(&kind, false);
             }
@@ -193,6 +193,7 @@ pub(crate) fn run(
         let cluster = SimulatedCluster {
             hosts: simulation.hosts.clone(),
             wires: simulation.wires.clone(),
+            commands: simulation.orders.clone(),
             agreement: Agreement { nodes: living(&scenario), site, scenario, findings },
             ordered: ordered.clone(),
         };

@@ -79,13 +79,18 @@ fn a_store_feels_the_latency_the_zones_and_the_ordered_faults() {
         assert!(matches!(written, Err(Error::NotReplicated { held_by: 0, .. })), "{written:?}");
         assert_eq!(b.completeness().await?, Completeness::Unknown);
 
-        cluster.crash("b").await;
+        cluster.crash("b");
+        assert!(matches!(b.put("users/cy", json!({})).await, Err(Error::Closed)));
         assert!(matches!(b.get::<Value>("users/ann").await, Err(Error::Closed)));
         assert!(matches!(watch.next().await, Err(Error::Closed)));
         cluster.heal().await;
         let b = cluster.store("b").await;
         assert_eq!(b.get("users/bob").await?, Some(json!({})));
         assert_eq!(b.in_zone().get::<Value>("users/local").await?, None);
+        assert_eq!(b.get::<Value>("users/cy").await?, None);
+
+        b.clone().close().await?;
+        assert!(matches!(b.get::<Value>("users/ann").await, Err(Error::Closed)));
         Ok(())
     });
 }

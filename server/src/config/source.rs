@@ -35,7 +35,13 @@ pub fn unknown_variables() -> Vec<String> {
 
 /// A warning, if this is a `KNOT_*` variable that nothing uses.
 pub(super) fn unknown_variable(name: &str, value: &str) -> Option<String> {
-    if !name.starts_with("KNOT_") || known_variables().any(|known| known == name) || is_service_link(name, value) {
+    // `knot-sim exec` sets some of these for the programs that it runs.
+    let is_for_simulator = name.starts_with("KNOT_SIM_");
+    if !name.starts_with("KNOT_")
+        || is_for_simulator
+        || known_variables().any(|known| known == name)
+        || is_service_link(name, value)
+    {
         return None;
     }
     Some(match nearest(name, known_variables()) {

@@ -1,5 +1,7 @@
 //! Errors of the host on which real processes run.
 
+#![cfg_attr(not(target_os = "linux"), expect(unreachable_pub, reason = "only level 3 exports it"))]
+
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 

@@ -1,9 +1,9 @@
 //! Collects the settings of a store, checks them, and opens it.
 
-use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use knot_engine::documents::{ZONE_BYTES_MAX, is_label};
 use knot_engine::seal::ClusterKey;
@@ -11,13 +11,16 @@ use knot_engine::{Address, Retention};
 use knot_node::NodeOptions;
 use knot_node::address::first_address;
 use knot_node::endpoint::Endpoint;
-use knot_node::storage::{LEAF_STATE_KEY, read_meta};
+use knot_node::storage::{LEAF_STATE_KEY, StorageError, read_meta};
 use tokio::task::spawn_blocking;
 
 use crate::replica::Replica;
 use crate::{Error, Store};
 
 const HISTORY_MIN: Duration = Duration::from_secs(1);
+/// How long `open` waits for a folder or an address that is in use.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The settings of a store, from [`Store::builder`]. It needs an [address](Self::address) and a [key](Self::key).
 #[derive(Clone)]
@@ -88,8 +91,8 @@ impl Builder {
     /// Opens or creates the folder, and starts to replicate on the current Tokio runtime. It waits for no peer.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a setting. [`Error::Failed`] if the address or the folder is in use, or the data is
-    /// damaged.
+    /// [`Error::Invalid`] for a setting. [`Error::Failed`] if the address or the folder stays in use for 5 s, or the
+    /// data is damaged.
     pub async fn open(self) -> Result<Store, Error> {
         let runtime = tokio::runtime::Handle::current();
         // Reading the index of a large folder takes seconds.
@@ -108,7 +111,7 @@ impl Builder {
 
         let folder = self.folder.display();
         let failed = |why: &dyn fmt::Display| Error::Failed(format!("cannot open {folder} at {address}: {why}"));
-        let mut options = NodeOptions::bind("", &self.folder, address, key).await.map_err(|error| failed(&error))?;
+        let mut options = bind_once_free(&self.folder, address, key).await.map_err(|error| failed(&error))?;
 
         // A member would spread the leaf's partial copies, and its accounts.
         if read_meta(&*options.storage, LEAF_STATE_KEY).map_err(|error| failed(&error))?.is_some() {
@@ -158,6 +161,24 @@ impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Builder").field("folder", &self.folder).field("address", &self.address).finish_non_exhaustive()
     }
+}
+
+/// A store that has just been dropped still holds its folder and its address for a moment. This blocks the thread.
+async fn bind_once_free(folder: &Path, address: SocketAddr, key: ClusterKey) -> io::Result<NodeOptions> {
+    let began = Instant::now();
+    loop {
+        match NodeOptions::bind("", folder, address, key.clone()).await {
+            Err(error) if is_in_use(&error) && began.elapsed() < RELEASE_TIMEOUT => {
+                std::thread::sleep(RELEASE_POLL_INTERVAL);
+            }
+            bound => return bound,
+        }
+    }
+}
+
+fn is_in_use(error: &io::Error) -> bool {
+    let of_storage = error.get_ref().and_then(|inner| inner.downcast_ref());
+    error.kind() == io::ErrorKind::AddrInUse || matches!(of_storage, Some(StorageError::Locked { .. }))
 }
 
 fn peer_address(text: &str) -> Result<Address, Error> {

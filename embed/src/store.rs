@@ -156,8 +156,7 @@ impl Store {
     /// Says goodbye to the peers, and releases the address and the folder. All clones then fail with
     /// [`Error::Closed`].
     ///
-    /// Dropping the last clone does the same in the background, so the folder stays locked for a moment. A program
-    /// that ends without either loses no write.
+    /// Dropping the last clone does the same in the background. A program that ends without either loses no write.
     pub async fn close(&self) -> Result<(), Error> {
         self.replica.close().await
     }

@@ -104,6 +104,10 @@ async fn closing_frees_the_folder_and_the_address_and_ends_a_watch() {
     let again = builder(folder.path(), "a").address(store.address()).open().await.unwrap();
     assert_eq!(again.get("users/ann").await.unwrap(), Some(json!({})));
     drop(watch);
+
+    let address = again.address().to_owned();
+    drop(again);
+    builder(folder.path(), "a").address(address).open().await.unwrap();
 }
 
 #[tokio::test]

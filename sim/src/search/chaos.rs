@@ -49,7 +49,7 @@ use crate::swarm::checkers::{Cases, Promise};
 /// A campaign also stops after this many failed runs, however few kinds of failure they show.
 const FAILED_RUNS_MAX: u64 = 100;
 /// How many runs a campaign may add at its end to have a case of every promise.
-const RUNS_FOR_PROMISES_MAX: u64 = 60;
+const RUNS_FOR_PROMISES_MAX: u64 = 120;
 /// How often a lane hands over its kept runs, so that an interrupted campaign loses little.
 const SAVE_INTERVAL: Duration = Duration::from_secs(20);
 

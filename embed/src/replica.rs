@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use knot_node::handle::Handle;
 use knot_node::storage::Storage;
+use knot_node::tasks::first_panic;
 use knot_node::{Node, NodeOptions, Stop};
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
@@ -122,16 +123,6 @@ async fn supervise(
         Stop::Asked | Stop::Retired => {
             let closed = spawn_blocking(move || storage.close()).await.map_err(describe_panic)?;
             closed.map_err(|error| format!("cannot close the store: {error}"))
-        }
-    }
-}
-
-async fn first_panic(tasks: &mut JoinSet<()>) -> JoinError {
-    loop {
-        match tasks.join_next().await {
-            Some(Ok(())) => {}
-            Some(Err(panic)) => return panic,
-            None => return std::future::pending().await,
         }
     }
 }

@@ -6,7 +6,7 @@
 
 pub(crate) mod ports;
 pub(crate) mod services;
-pub(crate) mod shutdown;
+mod shutdown;
 pub(crate) mod spaces;
 
 use std::net::SocketAddr;
@@ -27,18 +27,19 @@ use knot_node::handle::Handle;
 pub use knot_node::handle::WallClock;
 use knot_node::net::{BoxedFuture, BoxedNetwork, Network};
 use knot_node::storage::{Storage, StorageError};
+use knot_node::tasks::first_panic;
 use knot_node::tls::ServerTls;
 use knot_node::websocket::Dialer;
 use knot_node::{Node, NodeOptions, OpenError};
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
 use self::ports::{ClusterPorts, bind_http, bind_metrics, url};
 use self::services::{
     accounts, acme_certificate, api_state, coordinated, engine_config, serving, shared_certificate, split_off_metrics,
     start_leaf_role,
 };
-use self::shutdown::{drain, first_panic, stop_in_order};
+use self::shutdown::{drain, stop_in_order};
 #[expect(deprecated, reason = "keeps a released name at its path")]
 pub use crate::compat::run;
 use crate::config::Settings;
@@ -149,6 +150,12 @@ pub enum RunError {
     /// The authorities for the ACME directory could not be loaded, for the given reason.
     #[error("{0}; check `ca_file` in [server.tls.acme]")]
     Acme(String),
+}
+
+impl RunError {
+    pub(crate) fn from_panic(panic: JoinError) -> Self {
+        Self::Panicked(panic.to_string())
+    }
 }
 
 impl From<OpenError> for RunError {
@@ -262,7 +269,7 @@ async fn assemble_and_run(
     let node_task = node.spawn(node_stopping);
     let stop = tokio::select! {
         biased;
-        error = first_panic(&mut tasks) => return Err(error),
+        panic = first_panic(&mut tasks) => return Err(RunError::from_panic(panic)),
         stop = stop_in_order(shutdown, stop_http, http_task, stop_node, node_task) => stop?,
     };
 

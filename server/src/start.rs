@@ -28,6 +28,7 @@ use knot_node::net::{Network, OsNetwork};
 use knot_node::sandbox;
 use knot_node::storage::{self, DeferredStart, Folder, JournaledStorage, SecretError, Storage, StorageError};
 pub(crate) use knot_node::system_wall as wall;
+use knot_node::tasks::first_panic;
 use knot_node::tls::{Certificate, ClusterPin, TlsError};
 use knot_node::websocket::Dialer;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -42,7 +43,6 @@ use self::reload::Reloader;
 pub use crate::compat::{start, start_loaded};
 use crate::config::{Config, ConfigError, HostPort, KeyRing, Settings, TlsConfig};
 use crate::run::ports::check_addresses;
-use crate::run::shutdown::first_panic;
 use crate::run::{Platform, RunError, Running, run_server};
 use crate::{Stop, config};
 
@@ -118,7 +118,7 @@ pub fn start_server_on<N: Network>(
         limits::raise_open_files();
         tokio::select! {
             biased;
-            error = first_panic(&mut signals) => Err(error.into()),
+            panic = first_panic(&mut signals) => Err(RunError::from_panic(panic).into()),
             outcome = run_and_salvage(network, settings, Box::new(reload), hang_up, shutdown) => outcome,
         }
     });
@@ -331,7 +331,7 @@ async fn run_until_stopped<N: Network>(
 
     tokio::select! {
         biased;
-        error = first_panic(&mut tasks) => Err(error.into()),
+        panic = first_panic(&mut tasks) => Err(RunError::from_panic(panic).into()),
         outcome = run_server(settings, platform, ready, shutdown) => Ok(outcome?),
     }
 }

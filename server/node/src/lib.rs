@@ -24,6 +24,8 @@ pub mod quiet;
 #[doc(hidden)]
 pub mod sandbox;
 pub mod storage;
+#[doc(hidden)]
+pub mod tasks;
 pub mod text;
 pub mod tls;
 pub mod transitions;

@@ -1,27 +1,13 @@
-//! Stops a server: in order after a request, and at once after a panic.
+//! Stops a server in order: first its traffic, then its HTTP server, and then its node.
 
 use std::time::Duration;
 
 use knot_node::Stop;
 use knot_node::handle::Handle;
 use tokio::sync::watch;
-use tokio::task::{JoinError, JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 
 use super::RunError;
-
-/// Waits until one of `tasks` panics. A task may also finish.
-///
-/// The caller stops the server. Restarting only the task would reuse state that the panic may have left inconsistent.
-pub(crate) async fn first_panic(tasks: &mut JoinSet<()>) -> RunError {
-    while let Some(ended) = tasks.join_next().await {
-        if let Err(error) = ended
-            && error.is_panic()
-        {
-            return RunError::Panicked(error.to_string());
-        }
-    }
-    std::future::pending().await
-}
 
 /// Waits for shutdown, then gives load balancers time to notice.
 pub(super) async fn drain(mut shutdown: watch::Receiver<bool>, handle: Handle, delay: Duration) {
@@ -44,20 +30,19 @@ pub(super) async fn stop_in_order(
     stop_node: watch::Sender<bool>,
     mut node_task: JoinHandle<Stop>,
 ) -> Result<Stop, RunError> {
-    let panicked = |error: JoinError| RunError::Panicked(error.to_string());
     let stop = tokio::select! {
         biased;
-        stop = &mut node_task => Some(stop.map_err(panicked)?),
+        stop = &mut node_task => Some(stop.map_err(RunError::from_panic)?),
         () = shutdown => None,
         ended = &mut http => return Err(RunError::Panicked(format!("the HTTP server ended: {ended:?}"))),
     };
 
     // Requests in flight still need the driver.
     stop_http.send_replace(true);
-    http.await.map_err(panicked)?;
+    http.await.map_err(RunError::from_panic)?;
     stop_node.send_replace(true);
     match stop {
         Some(stop) => Ok(stop),
-        None => node_task.await.map_err(panicked),
+        None => node_task.await.map_err(RunError::from_panic),
     }
 }

@@ -1,5 +1,6 @@
 //! A certificate with its keys, as servers share it.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 use std::{fmt, fs, io};
@@ -8,15 +9,13 @@ use data_encoding::BASE64;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
-use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 use x509_cert::der::Decode;
 
-use super::files::have_one_authority;
+use super::files::{covers, have_one_authority, validity_s};
 use super::{CERT_FILE, KEY_FILE, SELF_SIGNED_NAME, TlsError, certificates, provider};
 use crate::storage::write_private;
 
@@ -70,26 +69,15 @@ impl Bundle {
     /// The first and last valid second, in Unix time. `None` if the key does not match.
     #[must_use]
     pub fn validity_s(&self) -> Option<(u64, u64)> {
-        let parsed = x509_cert::Certificate::from_der(self.certified()?.cert.first()?).ok()?;
-        let validity = parsed.tbs_certificate().validity();
-        Some((validity.not_before.to_unix_duration().as_secs(), validity.not_after.to_unix_duration().as_secs()))
+        validity_s(self.certified()?.cert.first()?).map(RangeInclusive::into_inner)
     }
 
     /// The valid host names and addresses that the certificate does not cover.
     #[must_use]
     pub fn uncovered<'a>(&self, names: &'a [String]) -> Vec<&'a str> {
         let leaf = CertificateDer::from_pem_slice(self.chain.as_bytes()).ok();
-        let parsed = leaf.as_ref().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
-
-        let mut uncovered = Vec::new();
-        for name in names {
-            let Some(server_name) = sample_name(name) else { continue };
-            let is_covered = parsed.as_ref().is_some_and(|parsed| verify_server_name(parsed, &server_name).is_ok());
-            if !is_covered {
-                uncovered.push(name.as_str());
-            }
-        }
-        uncovered
+        let is_covered = |name: &str| leaf.as_ref().and_then(|leaf| covers(leaf, name)) == Some(true);
+        names.iter().map(String::as_str).filter(|name| sample_name(name).is_some() && !is_covered(name)).collect()
     }
 
     /// Replaces the data folder's certificate. Returns whether it differed.

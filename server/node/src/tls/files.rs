@@ -54,10 +54,7 @@ impl<'a> PemFiles<'a> {
     pub(super) fn load(self) -> Result<Loaded, TlsError> {
         let hash = self.hash();
         let own = self.chain.first();
-        let validity_s = own.and_then(|own| x509_cert::Certificate::from_der(own).ok()).map(|parsed| {
-            let validity = parsed.tbs_certificate().validity();
-            validity.not_before.to_unix_duration().as_secs()..=validity.not_after.to_unix_duration().as_secs()
-        });
+        let validity_s = own.and_then(validity_s);
         let identity = Identity {
             fingerprint: own.map(fingerprint).unwrap_or_default(),
             expires_s: validity_s.as_ref().map(|validity| *validity.end()),
@@ -70,6 +67,7 @@ impl<'a> PemFiles<'a> {
 }
 
 impl Loaded {
+    /// Allows for the clock of the issuer. A renewal need not, because the certificate in use can wait.
     pub(super) fn is_early(&self, now_s: u64) -> bool {
         self.validity_s.as_ref().is_some_and(|validity| *validity.start() > now_s + CLOCK_ERROR_S)
     }
@@ -85,9 +83,21 @@ impl Loaded {
 
     /// Returns `None` if the name or the certificate cannot be parsed.
     pub(super) fn covers(&self, name: &str) -> Option<bool> {
-        let parsed = ParsedCertificate::try_from(self.certified.cert.first()?).ok()?;
-        Some(verify_server_name(&parsed, &sample_name(name)?).is_ok())
+        covers(self.certified.cert.first()?, name)
     }
+}
+
+/// The first and last valid second, in Unix time. Returns `None` if the certificate cannot be parsed.
+pub(super) fn validity_s(certificate: &CertificateDer<'_>) -> Option<RangeInclusive<u64>> {
+    let parsed = x509_cert::Certificate::from_der(certificate).ok()?;
+    let validity = parsed.tbs_certificate().validity();
+    Some(validity.not_before.to_unix_duration().as_secs()..=validity.not_after.to_unix_duration().as_secs())
+}
+
+/// Whether the certificate is valid for a host name or address. Returns `None` if either cannot be parsed.
+pub(super) fn covers(certificate: &CertificateDer<'_>, name: &str) -> Option<bool> {
+    let parsed = ParsedCertificate::try_from(certificate).ok()?;
+    Some(verify_server_name(&parsed, &sample_name(name)?).is_ok())
 }
 
 /// Whether two chains lead to the same authority. A public one alternates between several intermediates, so only the

@@ -1,4 +1,4 @@
-//! Reads the certificates that a client trusts: those that the user has named, and those of the system.
+//! Reads the certificates that a client trusts, from the user's files and from the system's store.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

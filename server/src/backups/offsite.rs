@@ -77,7 +77,7 @@ impl Offsite {
         let mut uploads: Vec<Upload> =
             recorded.iter().filter(|upload| upload.owner == uploader.owner).cloned().collect();
         let last = uploads.last().and_then(|last| parse_name(last.object_name()));
-        let series = last.map_or_else(|| uploader.lowest_member.clone(), |name| name.cluster);
+        let series = last.map_or_else(|| uploader.lowest_member.clone(), |name| name.series_id);
 
         uploads.retain(|upload| upload.url == folder.join(upload.object_name()).to_string());
         Self { folder, access, keep, uploader, series, uploads }
@@ -86,7 +86,7 @@ impl Offsite {
     /// Whether the last upload is a complete backup of this Unix time or later.
     pub(super) fn has_upload_since(&self, start_ms: i64) -> bool {
         let last = self.uploads.last().and_then(|last| BackupName::parse(last.object_name()));
-        last.is_some_and(|name| name >= BackupName::new(&name.cluster, &name.zone, start_ms))
+        last.is_some_and(|name| name >= BackupName::new(&name.series_id, &name.zone, start_ms))
     }
 
     /// Uploads the file unless that has been done, and then deletes the uploads that it supersedes.

@@ -17,6 +17,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::unready::{IoContext, Unready};
+use crate::scenario::FaultKind;
 
 /// How long a process may take to exit after SIGTERM, before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +36,7 @@ const LOG: &str = "log";
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
     Requested,
+    /// No fault explains the exit, which the text describes. The machine now has a hold.
     Unexpected(String),
 }
 
@@ -136,7 +138,8 @@ impl Machine {
         self.process = None;
         let was_asked_to_stop = self.stop_deadline.take().is_some();
         if !was_asked_to_stop || !is_expected_after_stop(status) {
-            return Ok(Some(Ended::Unexpected(status.to_string())));
+            self.hold_down();
+            return Ok(Some(Ended::Unexpected(format!("the process exited unexpectedly: {status}"))));
         }
 
         self.start()?;
@@ -156,7 +159,7 @@ impl Machine {
         self.folder.join(LOG)
     }
 
-    pub(crate) fn hold_down(&mut self) {
+    fn hold_down(&mut self) {
         self.held_down += 1;
     }
 
@@ -244,6 +247,12 @@ impl Machine {
 fn is_expected_after_stop(status: ExitStatus) -> bool {
     let signals = [Signal::TERM, Signal::KILL].map(Signal::as_raw);
     status.success() || status.signal().is_some_and(|signal| signals.contains(&signal))
+}
+
+/// What a power cut does to the network: the machine does not even refuse connections.
+pub(crate) fn power_cut(node: usize, machines: &[Machine]) -> FaultKind {
+    let right = (0..machines.len()).filter(|other| *other != node).collect();
+    FaultKind::Partition { left: vec![node], right, one_way: false }
 }
 
 /// The line of `knot.toml` that names the data folder of the machine in `folder`.
@@ -384,8 +393,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_failing_exit_is_reported() {
-        for (leaving, how) in [("exit 0", Ended::Requested), ("exit 3", Ended::Unexpected("exit status: 3".to_owned()))]
-        {
+        let failed = Ended::Unexpected("the process exited unexpectedly: exit status: 3".to_owned());
+        for (leaving, how) in [("exit 0", Ended::Requested), ("exit 3", failed)] {
             let (mut machine, _folder) = process(leaving).await;
             machine.stop();
             assert_eq!(ended(&mut machine).await, how);

@@ -154,7 +154,7 @@ fn new_data_never_displaces_the_backups_of_other_data() {
         saved = now;
     }
 
-    // Each has a series of its own, so a restore does not take the newest for the one that is wanted.
+    // Each server has a series of its own, so a restore must be told which one to take.
     let new = Server::prepare(garage.setup("au", "[server.backup.s3]"));
     let series: BTreeSet<&str> = saved.iter().map(|url| url.split('-').nth(1).unwrap()).collect();
     assert_eq!(series.len(), 4, "{saved:?}");

@@ -15,7 +15,7 @@ use crate::checker::Invariant;
 use crate::harness::Findings;
 use crate::harness::site::Site as _;
 use crate::machine::unready::{IoContext, Unready};
-use crate::machine::{Ended, Launch, Machine, data_setting};
+use crate::machine::{Ended, Launch, Machine, data_setting, power_cut};
 use crate::primitives::shared::Shared;
 use crate::scenario::{Fault, FaultKind, NodeSpec, RESTART_AFTER, Scenario};
 
@@ -116,7 +116,7 @@ impl Cluster {
         Ok(self.counts)
     }
 
-    /// Does what is due. Call it every few milliseconds.
+    /// Ends and begins the faults that are due, and restarts servers. Call it every few milliseconds.
     pub(super) async fn advance(&mut self) -> Result<(), Unready> {
         let now = self.site.now();
         let is_over = |_: &u64, fault: &mut ActiveFault| fault.ends.is_some_and(|ends| ends <= now);
@@ -180,10 +180,8 @@ impl Cluster {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the rest are network faults")]
     async fn set_fault(&mut self, kind: &FaultKind, on: bool) -> Result<(), Unready> {
-        // A machine without power must not even refuse connections.
         if let FaultKind::Crash { node, power: true, .. } = *kind {
-            let right = (0..self.machines.len()).filter(|other| *other != node).collect();
-            self.relay.set_fault(&FaultKind::Partition { left: vec![node], right, one_way: false }, on);
+            self.relay.set_fault(&power_cut(node, &self.machines), on);
         }
 
         match *kind {
@@ -199,13 +197,12 @@ impl Cluster {
     /// An exit that no fault has caused is a violation, and a restart follows.
     fn supervise(&mut self, now: Instant) -> Result<(), Unready> {
         for (node, machine) in self.machines.iter_mut().enumerate() {
-            let Some(Ended::Unexpected(how)) = machine.supervise()? else { continue };
-            machine.hold_down();
+            let Some(Ended::Unexpected(detail)) = machine.supervise()? else { continue };
             self.restarts.push_back((now + RESTART_AFTER, node));
 
             let mut findings = self.findings.lock();
             if findings.violations().len() < EXITS_REPORTED_MAX {
-                findings.violation(Invariant::NoPanic, now, node, format!("the process exited unexpectedly: {how}"));
+                findings.violation(Invariant::NoPanic, now, node, detail);
             }
         }
 

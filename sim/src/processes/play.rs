@@ -15,7 +15,7 @@ use crate::checker::Invariant;
 use crate::harness::site::Order;
 use crate::harness::{Command, Findings, Schedule};
 use crate::machine::unready::Unready;
-use crate::machine::{Ended, Machine};
+use crate::machine::{Ended, Machine, power_cut};
 use crate::observation::watch::{End, Observed};
 use crate::primitives::shared::Shared;
 use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
@@ -110,12 +110,10 @@ impl Supervisor {
                         self.routes.lock().observe(Observed::Starts { node });
                     }
                 }
-                Some(Ended::Unexpected(how)) => {
+                Some(Ended::Unexpected(detail)) => {
                     self.routes.lock().observe(Observed::Ends { node, how: End::Killed });
                     // No fault at this level makes a server exit.
-                    let detail = format!("the process exited unexpectedly: {how}");
                     self.findings.lock().violation(Invariant::NoPanic, now, node, detail);
-                    machine.hold_down();
                     self.schedule.release_at(now + RESTART_AFTER, node);
                 }
             }
@@ -184,9 +182,7 @@ impl Supervisor {
             routes.observe(Observed::Pauses { node, on });
             self.machines[node].pause(on);
         } else if let FaultKind::Crash { node, power: true, .. } | FaultKind::DiskLost { node } = *kind {
-            // A machine without power must not even refuse connections.
-            let right = (0..self.machines.len()).filter(|other| *other != node).collect();
-            routes.set_fault(&FaultKind::Partition { left: vec![node], right, one_way: false }, on);
+            routes.set_fault(&power_cut(node, &self.machines), on);
         } else {
             routes.set_fault(kind, on);
         }

@@ -1,4 +1,4 @@
-//! Runs a user's test on the stores of simulated machines.
+//! Runs a user's test with one `knot_embed::Store` for each simulated machine.
 //!
 //! Each machine runs a whole server, whose node is the one that `knot-embed` starts. The test takes the place of the
 //! clients, and its stores reach those nodes through their handles.
@@ -44,7 +44,7 @@ pub struct SimulatedCluster {
     ordered: Shared<OrderedFaults>,
 }
 
-/// The faults that the test has added to those of its scenario.
+/// The faults that the test itself has ordered, beside those of its scenario.
 #[derive(Default)]
 struct OrderedFaults {
     all: Vec<Fault>,

@@ -97,6 +97,27 @@ struct HostState {
     places: Places,
 }
 
+impl HostState {
+    fn new(offset_s: i64, draw: impl Fn(&str) -> Draw) -> Self {
+        Self {
+            randomness: draw("randomness"),
+            commits: draw("commits"),
+            later: LaterRelease::new(draw("later version")),
+            slow: Duration::ZERO,
+            offset_s,
+            replaced: 0,
+            copied_key: None,
+            stop: None,
+            stays_down: false,
+            storage: None,
+            handle: Weak::new(),
+            restored: Vec::new(),
+            cluster_name: None,
+            places: Places::default(),
+        }
+    }
+}
+
 impl Host {
     pub(super) fn new(
         node: usize,
@@ -130,22 +151,7 @@ impl Host {
             client_links: client_links.clone(),
             findings: findings.clone(),
             planted,
-            machine: Shared::new(HostState {
-                randomness: draw("randomness"),
-                commits: draw("commits"),
-                later: LaterRelease::new(draw("later version")),
-                slow: Duration::ZERO,
-                offset_s: scenario.nodes[node].clock_offset_s,
-                replaced: 0,
-                copied_key: None,
-                stop: None,
-                stays_down: false,
-                storage: None,
-                handle: Weak::new(),
-                restored: Vec::new(),
-                cluster_name: None,
-                places: Places::default(),
-            }),
+            machine: Shared::new(HostState::new(scenario.nodes[node].clock_offset_s, draw)),
             containers,
         }
     }

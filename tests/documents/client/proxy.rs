@@ -8,7 +8,7 @@ use std::thread;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Each request has a connection of its own.
+/// This also limits the requests of a case, because the proxy closes the connection after each.
 const CONNECTIONS_MAX: usize = 256;
 /// What a response or event lacks at its end if the proxy cuts it.
 const CUT_BYTES: usize = 8;

@@ -1,6 +1,7 @@
 """Values, keys, queries and imports."""
 
 import math
+import operator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, date, datetime, timedelta
 from typing import Any
@@ -187,6 +188,12 @@ def test_a_condition_refuses_the_boolean_operators() -> None:
 def test_a_field_is_not_a_condition() -> None:
     with pytest.raises(TypeError, match=r"eq\(True\)"):
         _ = field("done") and field("a").eq(1)
+
+
+def test_a_field_refuses_the_comparison_operators() -> None:
+    for compare in (operator.eq, operator.ne):
+        with pytest.raises(TypeError, match=r"eq\(value\)"):
+            compare(field("a"), 1)
 
 
 def test_call_reaches_other_routes(knot: Client, name: str) -> None:

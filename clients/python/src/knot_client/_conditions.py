@@ -40,7 +40,7 @@ def all_of(*conditions: str) -> Condition:
     return Condition(f"and({','.join(conditions)})")
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Field:
     """A field of a document, from `field`. Its methods return a condition for `where`, or an item of `order`."""
 
@@ -114,6 +114,10 @@ class Field:
 
     def __bool__(self) -> NoReturn:
         raise TypeError("a field has no truth value; write a condition, such as field(name).eq(True)")
+
+    def __eq__(self, other: object) -> NoReturn:
+        # The result would be False, which `field("a") == 1 or condition` would silently drop.
+        raise TypeError("a field cannot be compared with == or !=; write field(name).eq(value) or .neq(value)")
 
     def __str__(self) -> str:
         return self._path

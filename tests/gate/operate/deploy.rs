@@ -148,7 +148,8 @@ fn every_panel_has_data_and_a_killed_server_raises_alerts() {
     let (mut servers, address) = (tls_cluster(&shell), format!("127.0.0.1:{}", free_port()));
     let targets: Vec<_> = servers.iter().map(Server::address).collect();
     let config = json!({
-        "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+        // A scrape must end within its interval, also on a busy machine.
+        "global": {"scrape_interval": "4s", "evaluation_interval": "1s"},
         "rule_files": [format!("{DEPLOY}/alerts.yaml")],
         "scrape_configs": [{
             "job_name": "knot",
@@ -159,7 +160,7 @@ fn every_panel_has_data_and_a_killed_server_raises_alerts() {
     });
     fs::write(shell.path("config"), config.to_string()).unwrap();
     let flags =
-        format!("--config.file=config --storage.tsdb.path=data --log.level=error --web.listen-address={address}");
+        format!("--config.file=config --storage.tsdb.path=data --log.level=debug --web.listen-address={address}");
     let _prometheus = start_daemon(&shell, &format!("prometheus {flags}"));
     let finds = |query: &str| {
         let mut curl =

@@ -216,8 +216,13 @@ impl Promise {
             Self::Limits => swarm.settings.nodes_max.is_some() && (has(Verb::Remove) || has(Verb::Extend)),
             Self::Trimmed => swarm.trims() && has(Verb::History),
             Self::Applied => swarm.settings.applies && swarm.has_leaves() && has(Verb::Withdraw),
-            // The checker cannot tell the operator's removals from those of a server.
-            Self::Retirement => swarm.settings.retires && swarm.scenario.bounds.force_leave_after_ms.is_none(),
+            Self::Retirement => {
+                // The checker cannot tell the operator's removals from those of a server.
+                let only_servers_remove =
+                    swarm.settings.retires && swarm.scenario.bounds.force_leave_after_ms.is_none();
+                let keeps_majority_without_one = swarm.servers().count() > 2;
+                only_servers_remove && keeps_majority_without_one
+            }
         }
     }
 

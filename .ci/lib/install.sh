@@ -55,10 +55,10 @@ install_debian() { # program:package...
 install_test_programs() {
   local wanted=(node:nodejs npm curl jq ip:iproute2 nft:nftables pebble
     ssh:openssh-client dropbear:dropbear-bin rsync script:bsdutils setpriv:util-linux)
-  command -v chromium-browser google-chrome >/dev/null || wanted+=(chromium)
   # Without this policy, Debian would start these as services.
   [[ ! -x /usr/sbin/policy-rc.d ]] || wanted+=(nginx caddy haproxy podman runc catatonit busybox:busybox-static)
   install_debian "${wanted[@]}"
+  install_browser
   if [[ ! -x $tools/deploy/bin/kubectl ]] && command -v micromamba >/dev/null; then
     micromamba create -q -y -p "$tools/deploy" -c conda-forge prometheus docker-compose kubernetes-client >/dev/null || true
   fi
@@ -72,6 +72,17 @@ install_test_programs() {
   mkdir -p "$tools/bin"
   [[ ! -x $tools/rpm-$rpm_version/bin/rpmbuild ]] || ln -sf "$tools/rpm-$rpm_version"/bin/{rpm,rpmbuild} "$tools/bin"
   PATH=$tools/deploy/bin:$tools/garage/bin:$PATH
+}
+
+# The gate prefers Chromium's headless shell, which has the same engine and takes half the processor time.
+install_browser() {
+  if ! is_full; then
+    install_debian chromium-headless-shell
+    if command -v chromium-headless-shell >/dev/null; then
+      export KNOT_TEST_CHROMIUM=${KNOT_TEST_CHROMIUM:-chromium-headless-shell}
+    fi
+  fi
+  has_browser || install_debian chromium
 }
 
 # Docker, Nomad and VS Code, for the tests of spaces.
@@ -174,7 +185,7 @@ has_python() {
 }
 
 has_browser() {
-  command -v chromium chromium-browser google-chrome google-chrome-stable >/dev/null
+  command -v "${KNOT_TEST_CHROMIUM:-chromium}" chromium-browser google-chrome google-chrome-stable >/dev/null
 }
 
 # The generators of clients, and the linters and type checkers.

@@ -27,8 +27,10 @@ const FILES: [&str; 15] = [
     "data.mjs",
     "inside.mjs",
 ];
+/// Names a program in `PATH` to use in place of `chromium`.
+const PREFERRED_BROWSER: &str = "KNOT_TEST_CHROMIUM";
 /// In order of preference.
-const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
+const OTHER_BROWSERS: [&str; 3] = ["chromium-browser", "google-chrome", "google-chrome-stable"];
 const SCREENSHOTS: &str = "KNOT_SCREENSHOTS";
 
 fn find(name: &str) -> Option<PathBuf> {
@@ -117,7 +119,8 @@ fn import_example_image(podman: &Podman) {
 
 fn drive(script: &str, start: impl FnOnce() -> Vec<Server>) {
     static SCRIPTS: LazyLock<Result<PathBuf, String>> = LazyLock::new(prepare);
-    let browser = BROWSERS.iter().find_map(|name| find(name));
+    let preferred = std::env::var(PREFERRED_BROWSER).unwrap_or_else(|_| "chromium".to_owned());
+    let browser = [preferred.as_str()].into_iter().chain(OTHER_BROWSERS).find_map(find);
     let (Some(browser), Some(node)) = (browser, find("node")) else {
         return skip("the pages in a browser", &["browser"], "there is no Chromium here, or no Node.js");
     };

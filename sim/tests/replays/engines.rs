@@ -9,8 +9,8 @@ use knot_sim::scenario::{Scenario, Shape};
 use knot_sim::shrink::shrink;
 
 use crate::binary::{path, printed};
-use crate::corpus;
 use crate::seeds::{Row, assert_none_stale, rows};
+use crate::{corpus, sample_bugs};
 
 #[test]
 fn the_corpus_passes() {
@@ -23,14 +23,14 @@ fn the_corpus_passes() {
 
 #[test]
 fn each_recorded_seed_fails_with_its_bug() {
-    assert_none_stale(rows().iter().map(|(bug, row)| row.check_fails_with(bug)));
+    assert_none_stale(sample_bugs(rows().iter()).map(|(bug, row)| row.check_fails_with(bug)));
 }
 
 /// The target `full` checks the longer rows too.
 #[test]
 fn each_tiny_seed_passes_without_its_bug() {
     let tiny: BTreeSet<Row> = rows().into_values().filter(|row| row.options.contains("--length tiny")).collect();
-    assert_none_stale(tiny.iter().map(Row::check_passes));
+    assert_none_stale(sample_bugs(tiny.iter()).map(Row::check_passes));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Recorded scenarios and seeds: the corpora, and a replay for each planted bug. The gate runs them.
+//! Recorded scenarios and seeds: the corpora, and a replay for each planted bug.
 
 #[path = "../support/binary.rs"]
 mod binary;
@@ -15,6 +15,8 @@ mod swarm;
 
 use std::path::{Path, PathBuf};
 
+use knot_measure::sampled;
+
 /// The allocator of `knot-sim`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -25,4 +27,9 @@ fn corpus(folder: &str) -> Vec<PathBuf> {
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("readable").path()).collect();
     files.sort_unstable();
     files
+}
+
+/// Every tenth planted bug, and all of them in `.ci/run full`. They test the checkers, whereas a corpus tests knot.
+fn sample_bugs<T>(bugs: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    bugs.step_by(10 / sampled(10))
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::binary::{folder, json, path, printed};
-use crate::corpus;
+use crate::{corpus, sample_bugs};
 
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus-swarm");
 
@@ -46,7 +46,8 @@ fn the_checkers_find_planted_bugs() {
     let rows: Vec<Vec<&str>> = rows.map(|row| row.split('|').map(str::trim).collect()).collect();
     assert!(rows.len() >= 24);
     let mistaken = folder("swarm-mistakes").join("mistaken.toml");
-    for (promise, bug) in rows.iter().flat_map(|row| row[4].split(", ").map(|bug| (row[1], bug))) {
+    let bugs = rows.iter().flat_map(|row| row[4].split(", ").map(|bug| (row[1], bug)));
+    for (promise, bug) in sample_bugs(bugs) {
         let name = bug.trim_matches(['`', '*']);
         let file = Path::new(CORPUS).join(name.replace('_', "-")).with_extension("toml");
         let output = if bug.ends_with('*') {

@@ -6,7 +6,12 @@ import { type Browser, type BrowserContext, chromium } from "playwright-core";
 import { DEADLINE_MS } from "./cluster.js";
 
 /** In order of preference. */
-const BROWSERS = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
+const BROWSERS = [
+  process.env.KNOT_TEST_CHROMIUM ?? "chromium",
+  "chromium-browser",
+  "google-chrome",
+  "google-chrome-stable",
+];
 
 export function launch(): Promise<Browser> {
   return chromium.launch(launchOptions());

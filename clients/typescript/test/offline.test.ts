@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
-import { mkdtempSync, readlinkSync } from "node:fs";
+import { mkdtempSync } from "node:fs";
 import { Client } from "knot-client";
 import type { Edit } from "knot-client/offline";
 import type { CDPSession, Page } from "playwright-core";
@@ -61,9 +61,13 @@ check("laws 1, 2: writes survive a killed browser, and count once", async ({ doc
     await mirror.increment("a", "/n", 2);
     await mirror.patch("a", [{ op: "add", path: "/list/-", value: 9007199254740993n }]);
   });
-  // The lock names the browser's process, which leads a process group.
+  // The browser's process leads a process group.
+  const tools = await device.context.browser()?.newBrowserCDPSession();
+  const processes = await tools?.send("SystemInfo.getProcessInfo");
+  const leader = processes?.processInfo.find(({ type }) => type === "browser");
+  assert.ok(leader);
   const closed = device.context.waitForEvent("close");
-  process.kill(-Number(readlinkSync(`${profile}/SingletonLock`).split("-").at(-1)), "SIGKILL");
+  process.kill(-leader.id, "SIGKILL");
   await closed;
 
   device.disconnect();

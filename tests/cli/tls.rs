@@ -102,6 +102,7 @@ fn servers_with_certificates_of_an_authority_are_trusted_by_it() {
     // The CLI knows the certificate that the server presents, although its file has changed.
     json_output(&knot(&["ping", "--json", "--config", text(&config)], None));
     assert!(!servers[0].log().contains("another authority"));
+    assert!(servers[0].log().contains("may have a new authority"), "these chains name their root, but not its key");
 
     Authority::new(dir.path(), "other").sign("all", "127.0.0.1", |_| {});
     wait_for("a new authority is named", RENEWAL_TIMEOUT, || servers[0].log().find("another authority"));

@@ -47,11 +47,12 @@ impl KnownCertificates {
 
         let before = earlier.bundle.issued_by();
         let after = bundle.issued_by();
-        if before == IssuedBy::Server || earlier.bundle.has_authority_of(&bundle) {
+        if before == IssuedBy::Server {
             return;
         }
+        let Some(warning) = earlier.bundle.authority_warning(&bundle) else { return };
 
-        tracing::warn!("the shared certificate now has another authority, which clients must trust");
+        tracing::warn!("the new shared certificate {warning}");
         // An operator causes a change to or from files, or has been warned of their expiry.
         self.is_authority_replaced |= matches!((before, after), (IssuedBy::Cluster(_), IssuedBy::Cluster(_)));
     }

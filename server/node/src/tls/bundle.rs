@@ -15,7 +15,7 @@ use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 use x509_cert::der::Decode;
 
-use super::files::{covers, have_one_authority, validity_s};
+use super::files::{authority_warning, covers, validity_s};
 use super::{CERT_FILE, KEY_FILE, SELF_SIGNED_NAME, TlsError, certificates, provider};
 use crate::storage::write_private;
 
@@ -115,11 +115,14 @@ impl Bundle {
         }
     }
 
-    /// Whether clients that trust the authority of one bundle also accept the other.
+    /// Why clients that trust the authority of this bundle may refuse the `next` one. It completes "the certificate".
     #[doc(hidden)]
     #[must_use]
-    pub fn has_authority_of(&self, other: &Self) -> bool {
-        self.certified().zip(other.certified()).is_some_and(|(one, other)| have_one_authority(&one, &other))
+    pub fn authority_warning(&self, next: &Self) -> Option<&'static str> {
+        match self.certified().zip(next.certified()) {
+            Some((before, next)) => authority_warning(&before, &next),
+            None => Some("cannot be compared with the earlier one, so clients may have to trust a new authority"),
+        }
     }
 
     /// The form in which rustls presents the bundle. `None` if the key does not match.

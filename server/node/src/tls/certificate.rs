@@ -15,7 +15,7 @@ use rustls::sign::CertifiedKey;
 use super::acme::{ByName, CHALLENGE_PROTOCOL, challenge_certificate};
 use super::bundle::encode_pem;
 use super::condition::{Condition, Problem, Supplier};
-use super::files::{Loaded, PemFiles, have_one_authority};
+use super::files::{Loaded, PemFiles, authority_warning};
 use super::voucher::{ClusterPin, VoucherKeys};
 use super::{Bundle, PRESENTED_FILE, TlsError, provider, write_pem};
 
@@ -233,9 +233,9 @@ impl Certificate {
             return Err(TlsError::Dates { cert: self.cert.clone(), reason });
         }
 
-        if !have_one_authority(&before.certified, &next.certified) {
+        if let Some(warning) = authority_warning(&before.certified, &next.certified) {
             let certificate = self.cert.display();
-            tracing::warn!(%certificate, "the new certificate has another authority, which clients must trust");
+            tracing::warn!(%certificate, "the new certificate {warning}");
         }
         Ok(())
     }

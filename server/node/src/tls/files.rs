@@ -100,23 +100,33 @@ pub(super) fn covers(certificate: &CertificateDer<'_>, name: &str) -> Option<boo
     Some(verify_server_name(&parsed, &sample_name(name)?).is_ok())
 }
 
-/// Whether two chains lead to the same authority. A public one alternates between several intermediates, so only the
-/// end of a chain counts.
-pub(super) fn have_one_authority(one: &CertifiedKey, other: &CertifiedKey) -> bool {
+/// What the operator must know about the authority of `next`, which replaces `before`. It completes "the certificate".
+pub(super) fn authority_warning(before: &CertifiedKey, next: &CertifiedKey) -> Option<&'static str> {
+    match have_one_authority(before, next) {
+        Some(true) => None,
+        Some(false) => Some("has another authority, which clients must trust"),
+        None => Some("may have a new authority with the earlier name; append the root to the chain to show it"),
+    }
+}
+
+/// Whether two chains lead to the same authority, or `None` if they do not show it. A public authority alternates
+/// between several intermediates, so only the end of a chain counts.
+fn have_one_authority(one: &CertifiedKey, other: &CertifiedKey) -> Option<bool> {
+    if one.cert.last() == other.cert.last() {
+        return Some(true);
+    }
+
     let last = |chain: &CertifiedKey| x509_cert::Certificate::from_der(chain.cert.last()?).ok();
-    let (Some(one), Some(other)) = (last(one), last(other)) else { return false };
+    let (one, other) = (last(one)?, last(other)?);
     let [one, other] = [one.tbs_certificate(), other.tbs_certificate()];
     if one.issuer() != other.issuer() {
-        return false;
+        return Some(false);
     }
 
     // An authority that is created again may have its earlier name, but not its key.
     if one.issuer() == one.subject() && other.issuer() == other.subject() {
-        return one.subject_public_key_info() == other.subject_public_key_info();
+        return Some(one.subject_public_key_info() == other.subject_public_key_info());
     }
-    let key_ids = [one, other].map(|last| last.get_extension::<AuthorityKeyIdentifier>().ok()??.1.key_identifier);
-    match key_ids {
-        [Some(one), Some(other)] => one == other,
-        [None, _] | [_, None] => true,
-    }
+    let [one, other] = [one, other].map(|last| last.get_extension::<AuthorityKeyIdentifier>().ok()??.1.key_identifier);
+    Some(one? == other?)
 }

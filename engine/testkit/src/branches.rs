@@ -3,8 +3,8 @@
 //! While the branches cross, servers restart and accept further writes. Then they trim. Two laws must hold:
 //!
 //! - Each server shows the last rewrite of every side, as its value or in a conflict, and nothing of an earlier one.
-//! - A server's memory for the document is at no time more than [`VERSIONS_MAX`] versions of it, besides a few pages
-//!   and [`CHANGE_BYTES_MAX`] for each change.
+//! - A server's memory for the document is at no time more than `VERSIONS_MAX` versions of it, besides a few pages
+//!   and `CHANGE_BYTES_MAX` for each change.
 
 use std::collections::{BTreeMap, BTreeSet};
 

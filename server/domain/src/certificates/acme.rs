@@ -1,6 +1,6 @@
 //! A certificate from an ACME authority, such as Let's Encrypt, for the cluster's public names.
 //!
-//! 1. The coordinator places an [order](order), and publishes the digests of its challenges in one record.
+//! 1. The coordinator places an [order], and publishes the digests of its challenges in one record.
 //! 2. Every server answers those challenges, so the authority may reach any of them.
 //! 3. The coordinator stores the certificate, encrypted like the shared one, and every server presents it.
 //!

@@ -7,7 +7,7 @@ import { Client } from "knot-client";
 import type { Edit } from "knot-client/offline";
 import type { CDPSession, Page } from "playwright-core";
 import { type Doc, EVERYWHERE, type Fault } from "./scenarios/rig.js";
-import { launchWithProfile } from "./support/chromium.js";
+import { launchWithProfile, processGroup } from "./support/chromium.js";
 import { stored } from "./support/databases.js";
 import { type Device, synced, write } from "./support/device.js";
 import { snippets } from "./support/markdown.js";
@@ -61,13 +61,9 @@ check("laws 1, 2: writes survive a killed browser, and count once", async ({ doc
     await mirror.increment("a", "/n", 2);
     await mirror.patch("a", [{ op: "add", path: "/list/-", value: 9007199254740993n }]);
   });
-  // The browser's process leads a process group.
-  const tools = await device.context.browser()?.newBrowserCDPSession();
-  const processes = await tools?.send("SystemInfo.getProcessInfo");
-  const leader = processes?.processInfo.find(({ type }) => type === "browser");
-  assert.ok(leader);
+  const group = await processGroup(device.context);
   const closed = device.context.waitForEvent("close");
-  process.kill(-leader.id, "SIGKILL");
+  process.kill(-group, "SIGKILL");
   await closed;
 
   device.disconnect();

@@ -4,7 +4,7 @@ mod defaults;
 
 use std::num::NonZeroU64;
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -113,7 +113,8 @@ pub enum OpenError {
 /// # }
 /// ```
 pub struct Node {
-    driver: Box<Driver>,
+    /// Nothing locks the mutex. It keeps this released type `Sync`, whatever the driver holds.
+    driver: Mutex<Box<Driver>>,
     handle: Handle,
     arrivals: mpsc::Sender<Arrival>,
     supervisor: Supervisor,
@@ -168,7 +169,7 @@ impl Node {
 
         let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
         driver.listen(options.sockets, arrived, tasks);
-        Ok(Self { driver, handle, arrivals, supervisor })
+        Ok(Self { driver: Mutex::new(driver), handle, arrivals, supervisor })
     }
 
     /// A new handle for requests to this node.
@@ -179,18 +180,18 @@ impl Node {
 
     /// See [`Engine::become_leaf`](knot_engine::Engine::become_leaf).
     pub fn become_leaf(&mut self) {
-        self.driver.become_leaf();
+        self.driver().become_leaf();
     }
 
     /// See [`Engine::cap_catch_up`](knot_engine::Engine::cap_catch_up).
     pub fn cap_catch_up(&mut self, bytes_per_second: Option<NonZeroU64>) {
-        self.driver.cap_catch_up(bytes_per_second);
+        self.driver().cap_catch_up(bytes_per_second);
     }
 
     /// Gives up the writes to a former zone of this server that no other server holds.
     #[doc(hidden)]
     pub fn abandon_zone(&mut self, zone: &str) {
-        self.driver.abandon_zone(zone);
+        self.driver().abandon_zone(zone);
     }
 
     /// Takes the WebSockets that peers open to an HTTP server.
@@ -203,7 +204,12 @@ impl Node {
     ///
     /// The task panics if one of the node's threads does.
     pub fn spawn(self, shutdown: watch::Receiver<bool>) -> JoinHandle<Stop> {
-        tokio::spawn(self.supervisor.supervise(Box::pin(self.driver.run(shutdown))))
+        let driver = self.driver.into_inner().unwrap_or_else(PoisonError::into_inner);
+        tokio::spawn(self.supervisor.supervise(Box::pin(driver.run(shutdown))))
+    }
+
+    fn driver(&mut self) -> &mut Driver {
+        self.driver.get_mut().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,13 +1,11 @@
-//! Upgrades an API request to a WebSocket.
+//! Takes over a connection that the HTTP server has upgraded to a WebSocket.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hyper::{Request, Response};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_tungstenite::tungstenite::handshake::server::create_response;
 
 use super::WebSocket;
 use crate::net::BoxedStream;
@@ -43,23 +41,9 @@ impl Arrival {
 #[derive(Clone, Copy, Debug)]
 pub struct Switched;
 
-/// Builds the `101 Switching Protocols` response, marked with [`Switched`]. Fails if the request is not a valid
-/// WebSocket upgrade.
-pub fn switch<B: Default>(request: &Request<B>) -> Result<Response<B>, String> {
-    // tungstenite takes only a request without a body.
-    let mut asked = Request::new(());
-    *asked.method_mut() = request.method().clone();
-    *asked.version_mut() = request.version();
-    *asked.headers_mut() = request.headers().clone();
-
-    let (mut head, ()) = create_response(&asked).map_err(|error| error.to_string())?.into_parts();
-    head.extensions.insert(Switched);
-    Ok(Response::from_parts(head, B::default()))
-}
-
 /// Marks an upgrade response whose stream goes to a callback instead of the engine.
 #[derive(Clone)]
-pub struct LeafUpgrade(Arc<dyn Fn(BoxedStream) + Send + Sync>);
+pub struct LeafUpgrade(pub(super) Arc<dyn Fn(BoxedStream) + Send + Sync>);
 
 impl fmt::Debug for LeafUpgrade {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -73,14 +57,4 @@ impl LeafUpgrade {
         let stream = WebSocket::accepted_leaf(stream, early).await;
         (self.0)(Box::new(stream));
     }
-}
-
-/// Like [`switch`], but adds a [`LeafUpgrade`] to the response, so that `serve` receives the stream.
-pub fn switch_to_leaf<B: Default>(
-    request: &Request<B>,
-    serve: impl Fn(BoxedStream) + Send + Sync + 'static,
-) -> Result<Response<B>, String> {
-    let mut response = switch(request)?;
-    response.extensions_mut().insert(LeafUpgrade(Arc::new(serve)));
-    Ok(response)
 }
